@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/testutil"
 )
 
@@ -25,7 +26,7 @@ func dialQuiet(t testing.TB, addr string) *client {
 }
 
 func responseTo(ref ConnRef, frame []byte, done int32) Mail {
-	b := GetBuffer(len(frame) + 4)
+	b := buffer.Get(len(frame) + 4)
 	b.B = appendFrame(b.B, frame)
 	return Mail{Kind: MailResponse, Ref: ref, Buf: b, Done: done}
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/buffer"
 )
 
 // ConnRef is a comparable handle for referring to a connection from outside its loop. The zero
@@ -68,9 +69,9 @@ type Conn struct {
 	throttled bool // see Throttle
 	parked    bool // IsBackedUp returned true; MailDrained is owed
 
-	outBuf  *Buffer // backs Out
-	pending int     // bytes buffered by gnet at the last check; included in Loop.outPending
-	queued  int     // see HoldOutput
+	outBuf  *buffer.Buffer // backs Out
+	pending int            // bytes buffered by gnet at the last check; included in Loop.outPending
+	queued  int            // see HoldOutput
 
 	reserved      int  // bytes of responses being prepared; see Reserve
 	reservedLarge int  // the part of reserved that is for large responses
@@ -85,7 +86,7 @@ type Conn struct {
 	prefix         [lengthWordBytes]byte
 	prefixLen      uint8
 	sawValidLength bool // a valid length was seen, so this is not another protocol
-	gather         *Buffer
+	gather         *buffer.Buffer
 	gatherWant     int
 
 	unframed bool // its listener has a protocol; see Options.Protocols

@@ -8,6 +8,8 @@ import (
 
 	"github.com/panjf2000/gnet/v2"
 	"golang.org/x/sys/unix"
+
+	"peregrine/internal/buffer"
 )
 
 // driver runs one event loop.
@@ -139,8 +141,8 @@ func (e *engine) OnClose(gc gnet.Conn, err error) gnet.Action {
 // connections, see writeDirectly. The socket closes when this callback returns, so there is only
 // one read: a full receive buffer would hold up the loop's other clients.
 func (c *Conn) readAfterReset() {
-	b := GetBuffer(readBufferBytes)
-	defer PutBuffer(b)
+	b := buffer.Get(readBufferBytes)
+	defer buffer.Put(b)
 	n, _ := unix.Read(c.gc.Fd(), b.B[:readBufferBytes])
 	if n > 0 {
 		c.wasReset = true

@@ -3,6 +3,7 @@ package netio
 import (
 	"encoding/binary"
 
+	"peregrine/internal/buffer"
 	"peregrine/wire"
 )
 
@@ -137,14 +138,14 @@ func (l *Loop) gather(c *Conn, part []byte) bool {
 		have = len(c.gather.B)
 	}
 	if c.gather == nil || cap(c.gather.B) < have+len(part) {
-		size := min(c.gatherWant, max(gatherGrowth*(have+len(part)), 1<<bufferClassMinBits))
-		if c.inbound.set(int64(BufferCapacity(size))); c.Closed() {
+		size := min(c.gatherWant, max(gatherGrowth*(have+len(part)), buffer.Capacity(0)))
+		if c.inbound.set(int64(buffer.Capacity(size))); c.Closed() {
 			return false
 		}
-		b := GetBuffer(size)
+		b := buffer.Get(size)
 		if c.gather != nil {
 			b.B = append(b.B, c.gather.B...)
-			PutBuffer(c.gather)
+			buffer.Put(c.gather)
 		}
 		c.gather = b
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/panjf2000/gnet/v2"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -191,7 +192,7 @@ func FuzzChunkedFrames(f *testing.F) {
 			l.callIterationEnd(c)
 			l.flush()
 			for _, b := range l.iterationBuffers {
-				PutBuffer(b)
+				buffer.Put(b)
 			}
 			l.iterationBuffers = l.iterationBuffers[:0]
 			clear(read)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/panjf2000/gnet/v2"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/stagetime"
 )
 
@@ -41,12 +42,12 @@ type Loop struct {
 	inIteration      bool
 	dirty            []*Conn
 	closing          []*Conn
-	iterationBuffers []*Buffer // gathered frames
+	iterationBuffers []*buffer.Buffer // gathered frames
 	frames           uint64
 	bytesIn          uint64
 	bytesOut         uint64
 
-	outFree    []*Buffer
+	outFree    []*buffer.Buffer
 	outPending int64 // sum of Conn.pending
 	iov        [writevChunk][]byte
 	scratch    []byte
@@ -108,7 +109,7 @@ func (l *Loop) endIteration(c *Conn) {
 		l.closing = l.closing[:0]
 	}
 	for i, b := range l.iterationBuffers {
-		PutBuffer(b)
+		buffer.Put(b)
 		l.iterationBuffers[i] = nil
 	}
 	l.iterationBuffers = l.iterationBuffers[:0]
@@ -244,8 +245,8 @@ func (l *Loop) read(c *Conn, data []byte, limit int) {
 	if c.hasWaited {
 		c.noteRead(len(data) < limit)
 	}
-	poison(data)
-	poison(l.decrypted)
+	buffer.Poison(data)
+	buffer.Poison(l.decrypted)
 }
 
 // onClose releases c. The descriptor is still open but must not be written. gnet may call this in
@@ -260,7 +261,7 @@ func (l *Loop) onClose(c *Conn, reason error) {
 	if c.parked {
 		l.waiting--
 	}
-	PutBuffer(c.gather)
+	buffer.Put(c.gather)
 	c.gather = nil
 	c.inbound.set(0)
 	c.outbound.set(0)

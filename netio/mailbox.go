@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/internal/account"
+	"peregrine/internal/buffer"
 )
 
 // MailKind is the type of a Mail.
@@ -32,7 +33,7 @@ type Mail struct {
 	Kind MailKind
 	Done int32 // number of requests completed; see Conn.BeginRequest
 	Ref  ConnRef
-	Buf  *Buffer
+	Buf  *buffer.Buffer
 	Pos  int64
 	Held any // a pointer or nil; other types would allocate
 }
@@ -78,7 +79,7 @@ type mailbox struct {
 // hot: 0 allocs once the loop has a waker; the first post to an idle loop makes one system call.
 func (s *Server) Post(loop int, m Mail) bool {
 	if loop < 0 || loop >= len(s.loops) {
-		PutBuffer(m.Buf)
+		buffer.Put(m.Buf)
 		return false
 	}
 	l := s.loops[loop]
@@ -91,7 +92,7 @@ func (s *Server) Post(loop int, m Mail) bool {
 	if b.notifier == nil || b.ended {
 		b.mu.Unlock()
 		l.stats.mailUndeliverable.Add(1)
-		PutBuffer(m.Buf)
+		buffer.Put(m.Buf)
 		return false
 	}
 	switch {
@@ -107,7 +108,7 @@ func (s *Server) Post(loop int, m Mail) bool {
 		b.lostDone += int64(m.Done)
 		b.mu.Unlock()
 		l.stats.mailDropped.Add(1)
-		PutBuffer(m.Buf)
+		buffer.Put(m.Buf)
 		return false
 	default:
 		b.queue = append(b.queue, m)
@@ -310,7 +311,7 @@ func (l *Loop) writeResponse(m *Mail) {
 			sent = c.write(m.Buf.B)
 		}
 	}
-	PutBuffer(m.Buf)
+	buffer.Put(m.Buf)
 	if sent {
 		l.stats.responses.Add(1)
 	} else {

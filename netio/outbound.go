@@ -4,6 +4,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"peregrine/internal/account"
+	"peregrine/internal/buffer"
 )
 
 // OutboundBuffered returns the bytes that were written to c and have not reached the socket.
@@ -329,20 +330,20 @@ func (l *Loop) flush() {
 }
 
 // takeOut returns an empty output buffer, preferring the most recently used one for cache locality.
-func (l *Loop) takeOut() *Buffer {
+func (l *Loop) takeOut() *buffer.Buffer {
 	if n := len(l.outFree); n > 0 {
 		b := l.outFree[n-1]
 		l.outFree = l.outFree[:n-1]
 		return b
 	}
-	return GetBuffer(4 << 10)
+	return buffer.Get(4 << 10)
 }
 
-func (l *Loop) keepOut(b *Buffer) {
+func (l *Loop) keepOut(b *buffer.Buffer) {
 	if cap(b.B) > outKeepBytes || len(l.outFree) >= outKeepMax {
-		PutBuffer(b)
+		buffer.Put(b)
 		return
 	}
-	poison(b.B[:cap(b.B)])
+	buffer.Poison(b.B[:cap(b.B)])
 	l.outFree = append(l.outFree, b)
 }

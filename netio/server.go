@@ -16,6 +16,7 @@ import (
 
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/buffer"
 	"peregrine/internal/sysio"
 	"peregrine/internal/tlsconfig"
 )
@@ -365,7 +366,7 @@ func (s *Server) releaseLoops() {
 			l.watchTimer.Stop()
 		}
 		for _, m := range rest {
-			PutBuffer(m.Buf)
+			buffer.Put(m.Buf)
 			switch m.Held.(type) {
 			case *Reason, *session:
 				// This mail is netio's own, and the handler need not hear of it.
@@ -378,7 +379,7 @@ func (s *Server) releaseLoops() {
 			}
 		}
 		for _, b := range l.outFree {
-			PutBuffer(b)
+			buffer.Put(b)
 		}
 		l.outFree = nil
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig"
 	"peregrine/internal/tlsconfig/tlstest"
@@ -172,7 +173,7 @@ func TestTLSPipelinedFramesOfAllSizes(t *testing.T) {
 			c.Writev(slices.Collect(slices.Chunk(frame, 1+len(frame)/(1+random.IntN(20)))))
 		}}
 		posted := &scripted{frame: func(c *Conn, frame []byte) {
-			b := GetBuffer(len(frame) + 4)
+			b := buffer.Get(len(frame) + 4)
 			b.B = appendFrame(b.B, frame)
 			c.Loop().srv.Post(c.Loop().Index, Mail{Kind: MailResponse, Ref: c.Ref, Buf: b})
 		}}

@@ -4,6 +4,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"peregrine/internal/buffer"
 )
 
 // This file has what a handler needs to implement a protocol of its own within netio's budgets.
@@ -71,8 +73,10 @@ func (l *Loop) Clock() time.Duration { return time.Duration(l.srv.clock.Load()) 
 // Iteration returns a number that identifies the running iteration.
 func (l *Loop) Iteration() uint64 { return l.stats.iterationEdges.Load() }
 
-// PutAfterIteration passes b to PutBuffer after Handler.IterationEnd has returned.
-func (l *Loop) PutAfterIteration(b *Buffer) { l.iterationBuffers = append(l.iterationBuffers, b) }
+// PutAfterIteration passes b to buffer.Put after Handler.IterationEnd has returned.
+func (l *Loop) PutAfterIteration(b *buffer.Buffer) {
+	l.iterationBuffers = append(l.iterationBuffers, b)
+}
 
 // HoldInput sets the bytes that the handler of an unframed connection holds for its requests. They
 // count toward Limits.GatheredBytes until the next call or the close. It takes a lock that all

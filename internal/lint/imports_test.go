@@ -22,7 +22,7 @@ type tree struct {
 }
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
-	"internal/allowlist internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
+	"internal/allowlist internal/buffer internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
 	"internal/terminal internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
@@ -31,6 +31,7 @@ var trees = map[string]tree{
 	"internal/account":    {imports: "internal/linked"},
 	"internal/allowlist":  {imports: "internal/loop"},
 	"internal/budget":     {imports: "internal/account internal/linked internal/sysio"},
+	"internal/buffer":     {},
 	"internal/catalog":    {},
 	"internal/config":     {},
 	"internal/diagnosis":  {imports: "internal/plural"},
@@ -62,7 +63,7 @@ var trees = map[string]tree{
 	"node/otlp": {imports: "internal/loop"},
 	"netio": {
 		imports: "internal/account internal/budget internal/linked internal/loop internal/proxyproto internal/sysio " +
-			"internal/shrink internal/stagetime internal/tlsconfig wire",
+			"internal/buffer internal/shrink internal/stagetime internal/tlsconfig wire",
 		layers: []string{".", "h2"},
 	},
 	"node/controller": {

@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 )
@@ -395,21 +396,21 @@ func (c *Conn) trim() {
 
 // gather appends part to *b, which may be nil. The buffer grows with the data received, up to
 // limit, so that a declared length costs nothing. It returns false if c has been evicted instead.
-func (c *Conn) gather(b **netio.Buffer, part []byte, limit int) bool {
+func (c *Conn) gather(b **buffer.Buffer, part []byte, limit int) bool {
 	var have []byte
 	if *b != nil {
 		have = (*b).B
 	}
 	if need := len(have) + len(part); *b == nil || need > cap(have) {
-		size := netio.BufferCapacity(max(need, min(gatherGrowth*need, limit)))
+		size := buffer.Capacity(max(need, min(gatherGrowth*need, limit)))
 		// The charge precedes the allocation, because it may evict this very connection.
 		if c.chargeInput(size - cap(have)); c.net.Closed() {
 			c.chargeInput(cap(have) - size)
 			return false
 		}
-		grown := netio.GetBuffer(size)
+		grown := buffer.Get(size)
 		grown.B = append(grown.B[:0:size], have...)
-		netio.PutBuffer(*b)
+		buffer.Put(*b)
 		*b = grown
 	}
 	(*b).B = append((*b).B, part...)
@@ -417,7 +418,7 @@ func (c *Conn) gather(b **netio.Buffer, part []byte, limit int) bool {
 }
 
 // release frees *b, which may be nil or come from gather. Its content lasts for the iteration.
-func (c *Conn) release(b **netio.Buffer) {
+func (c *Conn) release(b **buffer.Buffer) {
 	if *b != nil {
 		c.chargeInput(-cap((*b).B))
 		c.net.Loop().PutAfterIteration(*b)

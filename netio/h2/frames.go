@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
-	"peregrine/netio"
+	"peregrine/internal/buffer"
 )
 
 type frameType uint8
@@ -67,8 +67,8 @@ type frame struct {
 	kind      frameType
 	flags     uint8
 	id        uint32
-	left      int           // bytes of the payload that are still to come
-	start     *netio.Buffer // the payload so far, unless it is DATA
+	left      int            // bytes of the payload that are still to come
+	start     *buffer.Buffer // the payload so far, unless it is DATA
 
 	// DATA is passed on as it arrives.
 	stream        *Stream // nil if the data is discarded

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/net/http2/hpack"
 
-	"peregrine/netio"
+	"peregrine/internal/buffer"
 )
 
 // block is the state of the header block being received.
@@ -15,7 +15,7 @@ type block struct {
 	id            uint32 // 0 between blocks
 	endsStream    bool
 	selfDependent bool
-	start         *netio.Buffer // the fragments so far
+	start         *buffer.Buffer // the fragments so far
 }
 
 // headersOverhead returns the bytes that precede the fragment in a HEADERS frame.

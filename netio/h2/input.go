@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 
-	"peregrine/netio"
+	"peregrine/internal/buffer"
 )
 
 // prefixBytes is the size of what precedes a message: a flag for compression, and the length.
@@ -301,7 +301,7 @@ func (s *Stream) releaseGrant() {
 func (s *Stream) discardInput() {
 	if s.message != nil {
 		s.conn.chargeInput(-cap(s.message.B))
-		netio.PutBuffer(s.message)
+		buffer.Put(s.message)
 		s.message = nil
 	}
 	s.size = 0

@@ -3,7 +3,7 @@ package h2
 import (
 	"encoding/binary"
 
-	"peregrine/netio"
+	"peregrine/internal/buffer"
 )
 
 // Send sends one message, after the response's headers if it is the first. It copies msg. What the
@@ -100,7 +100,7 @@ func (s *Stream) enqueue(data []byte, size int) {
 	for len(data) > 0 && !c.net.Closed() {
 		last := len(s.queue) - 1
 		if last < 0 || len(s.queue[last].B) == cap(s.queue[last].B) {
-			chunk := netio.GetBuffer(min(size, chunkBytes))
+			chunk := buffer.Get(min(size, chunkBytes))
 			s.queue = append(s.queue, chunk)
 			c.chargeOutput(cap(chunk.B))
 			last++
@@ -124,7 +124,7 @@ func (s *Stream) schedule() {
 // dequeue frees the first chunk.
 func (s *Stream) dequeue() {
 	s.conn.chargeOutput(-cap(s.queue[0].B))
-	netio.PutBuffer(s.queue[0])
+	buffer.Put(s.queue[0])
 	s.queue[0] = nil
 	s.queue = s.queue[1:]
 	s.queueRead = 0

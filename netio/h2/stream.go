@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
-	"peregrine/netio"
 )
 
 // Handler serves the calls of a connection. Its methods run on the event loop and must not block.
@@ -53,13 +53,13 @@ type Stream struct {
 	requests    int  // see Requests
 	prefixLen   uint8
 	prefix      [prefixBytes]byte
-	size        int           // of the message being received, if its prefix is complete
-	message     *netio.Buffer // the part of that message that has arrived
-	backlog     *netio.Buffer // input that arrived while paused
-	backlogRead int           // bytes of backlog that have been consumed
-	window      int           // bytes that the client may still send
-	grant       int           // its part of Conn.granted
-	declared    int64         // what is left of content-length; negative if there is none
+	size        int            // of the message being received, if its prefix is complete
+	message     *buffer.Buffer // the part of that message that has arrived
+	backlog     *buffer.Buffer // input that arrived while paused
+	backlogRead int            // bytes of backlog that have been consumed
+	window      int            // bytes that the client may still send
+	grant       int            // its part of Conn.granted
+	declared    int64          // what is left of content-length; negative if there is none
 
 	// The response.
 	started     bool // the headers have been written
@@ -68,10 +68,10 @@ type Stream struct {
 	undelivered bool
 	owesDrained bool
 	code        Code
-	status      string          // the encoded grpc-message
-	credit      int64           // the send window, less Conn.peerWindow
-	queue       []*netio.Buffer // output that waits for a window or for the socket
-	queueRead   int             // bytes of queue[0] that have been written
+	status      string           // the encoded grpc-message
+	credit      int64            // the send window, less Conn.peerWindow
+	queue       []*buffer.Buffer // output that waits for a window or for the socket
+	queueRead   int              // bytes of queue[0] that have been written
 }
 
 // ID returns the stream's number, which is never reused on its connection.

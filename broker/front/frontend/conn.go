@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/netio"
@@ -105,7 +106,7 @@ func (c *Conn) Authenticated(id account.ID) *wire.Error {
 
 // Respond completes a request whose Job.Run returns Responded, and writes frames, which may be nil,
 // as they are. Any goroutine may call it.
-func (c *Conn) Respond(frames *netio.Buffer) {
+func (c *Conn) Respond(frames *buffer.Buffer) {
 	c.Loop.server.Post(netio.Mail{Kind: netio.MailResponse, Done: 1, Ref: c.Net.Ref, Buf: frames})
 }
 

@@ -3,6 +3,7 @@ package remoting
 import (
 	"peregrine/broker/fetch"
 	"peregrine/broker/front/frontend"
+	"peregrine/internal/buffer"
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -31,13 +32,13 @@ func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
 	}
 	res := worker.State.(*fetch.Result)
 	records, err := r.copyRecords(res)
-	defer netio.PutBuffer(records)
+	defer buffer.Put(records)
 	if err != nil || r.waitsAgain(res) {
 		return r.notRead(res, err)
 	}
 
 	r.delivered(res)
-	buf := netio.GetBuffer(coldHeaderBytes + len(records.B))
+	buf := buffer.Get(coldHeaderBytes + len(records.B))
 	buf.B = append(r.appendHeader(buf.B, res), records.B...)
 	s.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: r.conn.Net.Ref, Buf: buf})
 	return frontend.Outcome{Next: frontend.Done}
@@ -48,10 +49,10 @@ func (r *pullRequest) coldBytes() int { return max(r.MaxBytes, r.conn.server.fet
 
 // copyRecords scans the queue into a buffer with room for the largest result. A smaller buffer
 // would grow, and so allocate, in each pull of large messages.
-func (r *pullRequest) copyRecords(res *fetch.Result) (*netio.Buffer, error) {
+func (r *pullRequest) copyRecords(res *fetch.Result) (*buffer.Buffer, error) {
 	s := r.conn.server
 	r.MaxBytes = r.coldBytes()
-	buf := netio.GetBuffer(min(r.MaxBytes, wire.MaxFrameSize))
+	buf := buffer.Get(min(r.MaxBytes, wire.MaxFrameSize))
 	res.Copied = buf.B
 	err := s.fetch.Scan(&r.Request, store.Blocking, res)
 	buf.B = res.Copied

@@ -12,8 +12,8 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
+	"peregrine/internal/buffer"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/wire"
 )
 
@@ -146,12 +146,12 @@ func clipRemark(remark string) string {
 	return remark
 }
 
-func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *netio.Buffer {
+func replyFrame(enc wire.Encoding, opaque int32, oneway bool, reply *wire.Reply) *buffer.Buffer {
 	if reply.None || oneway {
 		return nil
 	}
 	reply.Remark = clipRemark(reply.Remark)
-	buf := netio.GetBuffer(512 + len(reply.Body))
+	buf := buffer.Get(512 + len(reply.Body))
 	buf.B = wire.AppendReply(buf.B, enc, opaque, reply)
 	return buf
 }
@@ -169,9 +169,9 @@ type controlCall struct {
 	mayAwaitTier bool
 
 	reply    wire.Reply
-	response *netio.Buffer       // set in place of reply by sends, which encode their own responses
-	end      func(*netio.Buffer) // set if the request is completed asynchronously
-	fetched  <-chan struct{}     // set if it waits for the tier, and is then served again
+	response *buffer.Buffer       // set in place of reply by sends, which encode their own responses
+	end      func(*buffer.Buffer) // set if the request is completed asynchronously
+	fetched  <-chan struct{}      // set if it waits for the tier, and is then served again
 }
 
 // serve runs the request. After a panic it responds too, since a processor may have begun to.
@@ -303,10 +303,10 @@ func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.
 
 // respondLater makes the request asynchronous, and returns the function that completes it. Only the
 // first call counts, since after a panic both the worker and the processor may respond.
-func (c *controlCall) respondLater() func(*netio.Buffer) {
+func (c *controlCall) respondLater() func(*buffer.Buffer) {
 	conn := c.conn
 	var once sync.Once
-	c.end = func(response *netio.Buffer) { once.Do(func() { conn.Respond(response) }) }
+	c.end = func(response *buffer.Buffer) { once.Do(func() { conn.Respond(response) }) }
 	return c.end
 }
 
@@ -334,7 +334,7 @@ func (c *controlCall) finish() frontend.Outcome {
 	return outcome
 }
 
-func (c *controlCall) encodeReply() *netio.Buffer {
+func (c *controlCall) encodeReply() *buffer.Buffer {
 	return replyFrame(c.cmd.Encoding, c.cmd.Opaque, c.cmd.IsOneway(), c.conn.misreading(c.cmd).Avoid(c.reply))
 }
 
@@ -350,11 +350,11 @@ func (s *Server) countCall(code wire.RequestCode, call stats.Call, took time.Dur
 }
 
 // sendFrame copies a send response into a pooled buffer. It returns nil if no response is due.
-func sendFrame(frame []byte, oneway bool) *netio.Buffer {
+func sendFrame(frame []byte, oneway bool) *buffer.Buffer {
 	if frame == nil || oneway {
 		return nil
 	}
-	buf := netio.GetBuffer(len(frame))
+	buf := buffer.Get(len(frame))
 	buf.B = append(buf.B, frame...)
 	return buf
 }

@@ -9,8 +9,8 @@ import (
 	"peregrine/broker/front/remoting/relay"
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/clients"
+	"peregrine/internal/buffer"
 	"peregrine/internal/message"
-	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -26,14 +26,14 @@ type pendingReply struct {
 	enc     wire.Encoding
 	opaque  int32
 	oneway  bool
-	done    func(frame *netio.Buffer)
+	done    func(frame *buffer.Buffer)
 }
 
 // sendReply serves SEND_REPLY_MESSAGE (324, 325; ReplyMessageProcessor). It pushes the message to
 // the client named by REPLY_TO_CLIENT and then stores it if storeReplyMessageEnable is set. It
 // either returns an error frame, or calls later and completes the request asynchronously.
 func (s *Server) sendReply(
-	w *workerState, cmd *wire.Command, from *sender, c *conn, later func() func(*netio.Buffer),
+	w *workerState, cmd *wire.Command, from *sender, c *conn, later func() func(*buffer.Buffer),
 ) (rejection []byte) {
 	if err := w.codec.decode(cmd, &c.Host); err != nil {
 		return s.appendSendError(nil, from.enc, from.opaque, err)
@@ -141,7 +141,7 @@ func (r *pendingReply) pushed(code wire.ResponseCode, failure string) {
 			r.done(nil)
 			return
 		}
-		buf := netio.GetBuffer(512)
+		buf := buffer.Get(512)
 		buf.B = wire.AppendSendResponse(buf.B, r.enc, r.opaque, code, failure, &response)
 		r.done(buf)
 	}

@@ -33,6 +33,7 @@ import (
 	"peregrine/broker/tables/quota"
 	"peregrine/broker/tables/topics"
 	"peregrine/broker/transaction"
+	"peregrine/internal/buffer"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -182,7 +183,7 @@ func (s *Server) CloseConn(conn any, reason string) {
 type pusher struct{ *Server }
 
 func (p pusher) Push(ref netio.ConnRef, frame []byte) bool {
-	buf := netio.GetBuffer(len(frame))
+	buf := buffer.Get(len(frame))
 	buf.B = append(buf.B, frame...)
 	return p.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: ref, Buf: buf})
 }

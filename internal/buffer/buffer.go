@@ -1,4 +1,5 @@
-package netio
+// Package buffer is the pool of byte buffers that the network and the store share.
+package buffer
 
 import (
 	"math/bits"
@@ -7,17 +8,17 @@ import (
 	"github.com/valyala/bytebufferpool"
 )
 
-// Buffer is a pooled byte buffer; append to B. Each result of GetBuffer must be passed exactly once
-// to PutBuffer or Server.Post.
+// Buffer is a pooled byte buffer; append to B. Each result of Get must be passed exactly once
+// to Put, or to a function that takes ownership of it.
 type Buffer = bytebufferpool.ByteBuffer
 
 // Size classes: powers of two from 1 KiB to 16 MiB, so at most half of a buffer is unused. From 1
 // MiB on they are 1/64 larger, so that a body of 4 MiB and its header do not take 8 MiB.
 const (
-	bufferClassMinBits = 10
-	bufferClassMaxBits = 24
-	bufferClasses      = bufferClassMaxBits - bufferClassMinBits + 1
-	smallClasses       = 20 - bufferClassMinBits
+	classMinBits = 10
+	classMaxBits = 24
+	classes      = classMaxBits - classMinBits + 1
+	smallClasses       = 20 - classMinBits
 )
 
 // pools is global because buffers move between workers, loops and servers. Each size class has its
@@ -26,15 +27,15 @@ const (
 var pools [smallClasses]bytebufferpool.Pool
 
 // largePools are plain pools, because bytebufferpool rounds capacities up to powers of two.
-var largePools [bufferClasses - smallClasses]sync.Pool
+var largePools [classes - smallClasses]sync.Pool
 
-// GetBuffer returns an empty buffer with at least size bytes of capacity. It is safe for concurrent
+// Get returns an empty buffer with at least size bytes of capacity. It is safe for concurrent
 // use.
 //
 // hot: 0 allocs when the pool of the class has one.
-func GetBuffer(size int) *Buffer {
-	class := bufferClass(size)
-	if class >= bufferClasses {
+func Get(size int) *Buffer {
+	class := classOf(size)
+	if class >= classes {
 		return &Buffer{B: make([]byte, 0, size)} // larger than any frame: not pooled
 	}
 	var b *Buffer
@@ -49,19 +50,19 @@ func GetBuffer(size int) *Buffer {
 	return b
 }
 
-// PutBuffer returns b, which may be nil, to its pool. Neither b nor b.B may be used afterwards.
+// Put returns b, which may be nil, to its pool. Neither b nor b.B may be used afterwards.
 //
 // hot: 0 allocs.
-func PutBuffer(b *Buffer) {
+func Put(b *Buffer) {
 	if b == nil {
 		return
 	}
-	poison(b.B[:cap(b.B)])
+	Poison(b.B[:cap(b.B)])
 	c := cap(b.B)
-	if c < 1<<bufferClassMinBits || c >= 2<<bufferClassMaxBits {
+	if c < 1<<classMinBits || c >= 2<<classMaxBits {
 		return
 	}
-	class := bufferClass(c+1) - 1 // the largest class that the capacity can serve
+	class := classOf(c+1) - 1 // the largest class that the capacity can serve
 	size := classBytes(class)
 	if class >= smallClasses {
 		b.B = b.B[:0:size]
@@ -74,12 +75,12 @@ func PutBuffer(b *Buffer) {
 	pools[class].Put(b)
 }
 
-// bufferClass returns the smallest class that holds size bytes.
-func bufferClass(size int) int {
-	if size <= 1<<bufferClassMinBits {
+// classOf returns the smallest class that holds size bytes.
+func classOf(size int) int {
+	if size <= 1<<classMinBits {
 		return 0
 	}
-	class := bits.Len(uint(size-1)) - bufferClassMinBits
+	class := bits.Len(uint(size-1)) - classMinBits
 	if size <= classBytes(class-1) {
 		class--
 	}
@@ -87,12 +88,12 @@ func bufferClass(size int) int {
 }
 
 func classBytes(class int) int {
-	size := 1 << (bufferClassMinBits + class)
+	size := 1 << (classMinBits + class)
 	if class >= smallClasses {
 		size += size / 64
 	}
 	return size
 }
 
-// BufferCapacity returns the memory that a buffer for a frame of size bytes takes.
-func BufferCapacity(size int) int { return classBytes(bufferClass(size)) }
+// Capacity returns the memory that a buffer for a frame of size bytes takes.
+func Capacity(size int) int { return classBytes(classOf(size)) }
