@@ -176,7 +176,7 @@ SIMULATED = ./broker/...,./store/...,./dispatch,./flush,./node/controller
 RUN_SIMULATION = cd internal/simulation && $(SIMULATION)/test -test.timeout 0 -test.parallel 3
 simulation-binary:
 	$(GO) run ./internal/testutil/overlay $(SIMULATION)
-	$(GO) test -c -vet=off -tags simulation -overlay $(SIMULATION)/overlay.json $(if $(SIMULATE_COVER),-coverpkg=$(SIMULATED)) \
+	$(GO) test -c -vet=off -tags simulation,invariants -overlay $(SIMULATION)/overlay.json $(if $(SIMULATE_COVER),-coverpkg=$(SIMULATED)) \
 	  -ldflags=-w -o $(SIMULATION)/test ./internal/simulation
 
 simulate: simulation-binary

@@ -15,7 +15,7 @@ func TestOnlyConsumersThatAreBehindTellTheScheduler(t *testing.T) {
 	const batch = 32 // of PullHeader and PopHeader
 	consumers := map[string]func(c *Client){
 		"pull":                  func(c *Client) { c.Pull(PullHeader("T", 0, 0, "*")) },
-		"pull on a cold reader": func(c *Client) { c.Pull(SQLPull(PullHeader("T", 0, 0, "color = 'red'"))) },
+		"pull on a cold reader": func(c *Client) { c.Pull(SQLPull(PullHeader("T", 0, 0, "color = 'red'"))) }, // which parses the filter
 		"pop": func(c *Client) {
 			c.Write(c.FrameOf(wire.RequestPopMessage, PopHeader("G", "T", 0)))
 			c.ExpectCode(wire.ResponseSuccess)
@@ -32,8 +32,6 @@ func TestOnlyConsumersThatAreBehindTellTheScheduler(t *testing.T) {
 				}
 				b.Settle()
 				consume(b.Connect())
-				// A cold reader posts its response before the loop ends the request.
-				testutil.Eventually(t, "the request to end", func() bool { return b.Gateway().Net().Stats().InFlight == 0 })
 				testutil.Equal(t, "connections that are behind", connectionsBehind(b), want.behind)
 			})
 		}

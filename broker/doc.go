@@ -106,9 +106,10 @@
 // Only locks 1 and 3 are held during file I/O, except that the append lock is held during the
 // pwrite of an append. A file's lock is held while its save waits for a sync and for replicas; the
 // state log's is not. The transaction ledger comes before the state log. A POP subscription's lock
-// comes before all of these and is held while its messages are read, so a loop only tries it. The
-// ledger is also held during the appends of a decision, and while its rebuild reads the log and
-// waits for the tier, so a loop only tries that lock too.
+// comes before all of these. A worker holds it while it reads headers from the disk, so a loop only
+// tries it, after waiting for any other loop that has it. The ledger is also held during the
+// appends of a decision, and while its rebuild reads the log and waits for the tier, so a loop only
+// tries that lock too.
 //
 // A statelog.Follower holds one lock while it applies records, and another from a capture until the
 // checkpoint is written. Both come before the locks of its Machine, which must therefore not call

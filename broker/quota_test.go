@@ -2,7 +2,6 @@ package broker_test
 
 import (
 	"bytes"
-	"strings"
 	"sync"
 	"testing"
 
@@ -38,14 +37,16 @@ func TestReceivesThatAWorkerThrottlesReturnTheirTurn(t *testing.T) {
 	b.AddUser("u", "Allow * Pub,Sub")
 	sdk := b.GRPCAs("c", "u", "u-secret")
 	for range rounds*atOnce + 1 {
-		sdk.Send(NewMessage("T", strings.Repeat("x", 1000)))
+		m := NewMessage("T", "id")
+		m.UserProperties = map[string]string{"text": LongText}
+		sdk.Send(m)
 	}
 	request := ReceiveOf("T", "G")
 	request.BatchSize = 1
-	request.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_SQL, Expression: "a IS NULL"}
+	request.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_SQL, Expression: CostlyFilter}
 	sdk.Receive(request, 1)
 	for range rounds {
-		b.Admin.SetQuota(Rates{Subject: "Topic:T", ConsumeBytes: PerSecond(1000)})
+		b.Admin.SetQuota(Rates{Subject: "Topic:T", ConsumeBytes: PerSecond(int64(len(LongText)))})
 		release := tenants{Broker: b, t: t}.blockWorkers(account.User("u"))
 		before := b.Stats().Control
 		var receives sync.WaitGroup

@@ -10,6 +10,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/store"
+	"peregrine/store/commitlog"
 )
 
 // Log is the reader's view of the CommitLog. *store.Store implements it.
@@ -22,7 +23,7 @@ type Log interface {
 	IsHot(phy message.PhyOffset) bool
 	// Slice returns n mapped bytes within one file, or nil if they are not mapped. The slice is not
 	// pinned, so the caller must not block while holding it.
-	Slice(phy message.PhyOffset, n int) []byte
+	Slice(pins *commitlog.Pins, phy message.PhyOffset, n int) []byte
 	// ReadAt reads within one file. A read is short only on error or at the end of the file or log.
 	ReadAt(buf []byte, phy message.PhyOffset) (int, error)
 }

@@ -60,7 +60,8 @@ type Indexer struct {
 	// Owned by the indexer goroutine.
 	at        message.PhyOffset
 	reader    *commitlog.Reader
-	block     []byte // for bytes that are not hot
+	block     []byte         // for bytes that are not hot
+	pins      commitlog.Pins // of the mapped block, during step
 	batch     []store.IndexRecord
 	lastFlush time.Time
 	unflushed bool
@@ -240,6 +241,7 @@ func (x *Indexer) flush() error {
 func (x *Indexer) step(low message.PhyOffset) error {
 	// Move the reader back to x.at. It can be further on if the last step failed.
 	x.reader.MoveTo(x.at)
+	defer x.pins.Release()
 	if err := x.reader.ReadBlock(low); err != nil {
 		return err
 	}
@@ -264,7 +266,7 @@ func (x *Indexer) step(low message.PhyOffset) error {
 }
 
 // add indexes the batch. If the file fills up, the rest is dropped and read again later, because
-// mapped slices must not be held across NextFile.
+// the batch points into a block that is released before NextFile.
 func (x *Indexer) add() error {
 	if len(x.batch) == 0 {
 		return nil
@@ -314,7 +316,7 @@ func (s indexerSource) Block(pos message.PhyOffset, n int) ([]byte, error) { ret
 // read returns n bytes within one log file, from the mapping if they are hot.
 func (x *Indexer) read(pos message.PhyOffset, n int) ([]byte, error) {
 	if x.d.log.IsHot(pos) {
-		if b := x.d.log.Slice(pos, n); b != nil {
+		if b := x.d.log.Slice(&x.pins, pos, n); b != nil {
 			return b, nil
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/store/commitlog"
 )
 
 // memLog is an in-memory Log whose Confirmed is set by the test. Its file size matches the store's.
@@ -38,7 +39,7 @@ func (l *memLog) MinPhy() message.PhyOffset    { return message.PhyOffset(l.min.
 func (l *memLog) IsHot(message.PhyOffset) bool { return !l.cold.Load() }
 func (l *memLog) end() message.PhyOffset       { return l.base + message.PhyOffset(len(l.bytes)) }
 
-func (l *memLog) Slice(phy message.PhyOffset, n int) []byte {
+func (l *memLog) Slice(_ *commitlog.Pins, phy message.PhyOffset, n int) []byte {
 	at := int(phy - l.base)
 	if at+n > len(l.bytes) || phy/l.segment != (phy+message.PhyOffset(n)-1)/l.segment {
 		panic(fmt.Sprintf("Slice(%d, %d) leaves the file or the log", phy, n))

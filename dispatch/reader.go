@@ -7,6 +7,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/store/commitlog"
 )
 
 // reader parses the log in order. Its fields are owned by its goroutine, or while that is parked by
@@ -28,6 +29,7 @@ type reader struct {
 	tornAt  message.PhyOffset // Confirmed if it ends inside a record, otherwise -1
 	need    int64             // minimum size of the next block, for a large record
 	block   []byte            // for preads, nil while the log is read from its mapping
+	pins    commitlog.Pins    // of the mapped block, during readBlock
 	view    message.View
 	corrupt []store.CorruptRange // remaining ranges from the recovery report, in order
 
@@ -139,7 +141,8 @@ func (r *reader) readBlock(limit message.PhyOffset) error {
 	r.need = 0
 	var b []byte
 	if r.log.IsHot(pos) {
-		b = r.log.Slice(pos, int(end-pos))
+		b = r.log.Slice(&r.pins, pos, int(end-pos))
+		defer r.pins.Release()
 	}
 	if b == nil && r.inline {
 		return errWouldBlock

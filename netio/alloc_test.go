@@ -51,7 +51,7 @@ func TestIterationAllocatesNothing(t *testing.T) {
 	}
 	writev := func() {
 		gc.out = gc.out[:0]
-		c.Writev(parts)
+		writeParts(c, parts)
 		l.endIteration(c)
 	}
 	writev()

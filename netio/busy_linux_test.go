@@ -15,7 +15,7 @@ func TestLoopStaysBusyWhileGnetWrites(t *testing.T) {
 	body := make([]byte, 32<<20) // far more than a socket takes at once
 	var iterations atomic.Int64
 	s := startServer(t, &scripted{
-		frame:        func(c *Conn, _ []byte) { c.Writev([][]byte{body}) },
+		frame:        func(c *Conn, _ []byte) { writeParts(c, [][]byte{body}) },
 		iterationEnd: func(*Loop) { iterations.Add(1) },
 	}, func(o *Options) {
 		o.Limits.OutboundHardBytes = 2 * len(body)

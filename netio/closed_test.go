@@ -58,7 +58,7 @@ func TestResponseNeverReachesReusedDescriptor(t *testing.T) {
 			}
 			dead.Touch()
 			dead.Out = append(dead.Out, "stolen"...)
-			dead.Writev([][]byte{[]byte("stolen")})
+			writeParts(dead, [][]byte{[]byte("stolen")})
 			dead.flushOut()
 			dead.CloseAfterIteration(io.EOF)
 			tried <- struct{}{}

@@ -236,3 +236,11 @@ func rssAnonKB(t testing.TB) int {
 	t.Fatal("no RssAnon line")
 	return 0
 }
+
+func writeParts(c *Conn, parts [][]byte) {
+	size := 0
+	for _, p := range parts {
+		size += len(p)
+	}
+	c.Writev(parts, size)
+}

@@ -18,8 +18,9 @@ const (
 	readBufferBytes = 64 << 10
 	// writeBufferBytes is where gnet's outbound buffer changes from a ring to a list of slices.
 	writeBufferBytes = 64 << 10
-	// outKeepBytes is the largest output buffer that a loop caches between iterations.
-	outKeepBytes = 64 << 10
+	// outKeepBytes is the largest output buffer that a loop caches between iterations, except for a
+	// single buffer of up to largeOutKeepBytes.
+	outKeepBytes, largeOutKeepBytes = 64 << 10, 512 << 10
 	// outKeepMax is the number of cached output buffers per loop.
 	outKeepMax = 64
 	// progressBytes is how much a connection must transfer to count as making progress, so that a
@@ -30,12 +31,9 @@ const (
 	stallTimeoutMin = 100 * time.Millisecond
 	// gatherGrowth is the ratio of a gather buffer's requested capacity to the bytes received.
 	gatherGrowth = 8
-	// writevChunk is the number of slices per writev. A response with 32 messages fits.
-	writevChunk = 40
-	// writevMergeBytes is the size below which copying a part is cheaper than a separate iovec.
-	writevMergeBytes = 1 << 10
-	// writevScratchBytes holds the merged parts of one chunk.
-	writevScratchBytes = 16 << 10
+	// writevChunk is the number of slices per writev. A response with 32 messages fits, even with a
+	// header before each.
+	writevChunk = 72
 	// responseCopyBytes is the largest posted response that is copied to Conn.Out. Larger ones are
 	// written directly.
 	responseCopyBytes = 16 << 10
@@ -220,4 +218,11 @@ var (
 	// outFlushBytes is the size above which Conn.Out is written before the iteration ends.
 	// Otherwise one read full of pulls could produce gigabytes of responses.
 	outFlushBytes = shrink.Limit("netio.outFlushBytes", 256<<10, 512)
+
+	// CopiedBytesMax is the largest response that is copied to Conn.Out; see Conn.Borrow. Up to this
+	// size a copy is cheaper than a vectored write.
+	CopiedBytesMax = shrink.Limit("netio.CopiedBytesMax", 32<<10, 256)
+
+	// borrowedBytesMin is the size below which copying a body is cheaper than a separate iovec.
+	borrowedBytesMin = shrink.Limit("netio.borrowedBytesMin", 1<<10, 64)
 )

@@ -49,8 +49,12 @@ type Loop struct {
 
 	outFree    []*buffer.Buffer
 	outPending int64 // sum of Conn.pending
-	iov        [writevChunk][]byte
-	scratch    []byte
+
+	// The output of the connection that is in Conn.Borrow: slices of its Out, and bodies.
+	borrower      *Conn
+	vector        [][]byte
+	outInVector   int // how much of Out the vector has
+	borrowedBytes int // of the bodies in the vector
 
 	// Buffers that all TLS connections of the loop share.
 	decrypted  []byte     // the input of this iteration

@@ -31,7 +31,7 @@ func TestStalledFramesYieldToAHealthyOne(t *testing.T) {
 func TestUnreadResponsesAreEvicted(t *testing.T) {
 	const limit = 24 << 20
 	response := appendFrame(nil, make([]byte, 8<<20))
-	s := startServer(t, &scripted{frame: func(c *Conn, _ []byte) { c.Writev([][]byte{response}) }},
+	s := startServer(t, &scripted{frame: func(c *Conn, _ []byte) { writeParts(c, [][]byte{response}) }},
 		func(o *Options) { o.Limits.OutboundBytes = limit })
 	for range 10 {
 		dial(t, s.addr).send(requestOfSize(1))
@@ -51,7 +51,7 @@ func TestPromptReaderIsServedDuringLastingCongestion(t *testing.T) {
 	response := appendFrame(nil, make([]byte, 1<<20))
 	respond := func(c *Conn, _ []byte) {
 		if c.Admit(len(response)) {
-			c.Writev([][]byte{response})
+			writeParts(c, [][]byte{response})
 		}
 	}
 	s := startServer(t, &scripted{frame: respond, mail: func(l *Loop, m Mail) { respond(l.Conn(m.Ref), nil) }},

@@ -1,6 +1,8 @@
 package netio
 
 import (
+	"slices"
+
 	"golang.org/x/sys/unix"
 
 	"peregrine/internal/account"
@@ -92,6 +94,38 @@ func (c *Conn) Admit(size int) bool {
 	return true
 }
 
+// ResponseBytesMax returns the size above which a response to c must wait for Fits, because the
+// outbound budget is running out. Without this limit, hundreds of consumers of large messages would
+// each get another response, and healthy clients would be closed to make room. It returns 0 if any
+// size is fine. Any goroutine may call it.
+//
+// hot: 0 allocs, and no lock unless the server is congested.
+func (c *Conn) ResponseBytesMax() int {
+	switch outbound := c.loop.srv.outbound; {
+	case !c.congested():
+		return 0
+	case outbound.Used() > outbound.Limit()/4*3:
+		return progressBytes
+	}
+	return LargeResponseBytes
+}
+
+// Fits reports whether the outbound budget has room for a response of size bytes, which is ready to
+// be written. If not, MailDrained follows as for IsBackedUp.
+//
+// hot: see ResponseBytesMax.
+func (c *Conn) Fits(size int) bool {
+	if limit := c.ResponseBytesMax(); limit == 0 || size <= limit {
+		return true
+	}
+	c.needsRoom = !c.mayOverdraw
+	c.mayOverdraw = false
+	if c.needsRoom && c.phase != phaseClosed {
+		c.park()
+	}
+	return !c.needsRoom
+}
+
 // Exempt keeps a response of size bytes, which is written whether or not there is room, from
 // counting toward the hard limit.
 func (c *Conn) Exempt(size int) { c.admitted = max(c.admitted, size) }
@@ -115,82 +149,91 @@ func (c *Conn) reserveLarge(delta int) {
 	c.preparing.Add(int64(delta))
 }
 
-// Writev sends Out followed by parts. Small adjacent parts are merged; large ones are copied only
-// if the socket does not accept them. parts is borrowed for the call, is not modified and may point
-// into a mapping.
+// Borrow begins a response of about size bytes, whose bodies are passed to AppendBody. They must
+// stay valid until EndBorrow, which must follow before the handler returns.
+//
+// The bodies of a large response go to the socket from where they are, such as the log's mapping,
+// and only what the socket does not take is copied. A small response is copied to Out, where it
+// shares a write with the other responses of the iteration.
 //
 // hot: 0 allocs.
-func (c *Conn) Writev(parts [][]byte) {
-	l := c.loop
-	if c.phase >= phaseAbandoned {
-		return
+func (c *Conn) Borrow(size int) {
+	if other := c.loop.borrower; other != nil {
+		other.EndBorrow()
 	}
-	if l.scratch == nil {
-		l.scratch = make([]byte, 0, writevScratchBytes)
+	if size > CopiedBytesMax {
+		c.loop.borrower = c
 	}
-	n := 0
-	scratch := l.scratch[:0]
-	merging := false
-	if len(c.Out) > 0 {
-		l.iov[0] = c.Out
-		n = 1
-	}
-	for _, p := range parts {
-		if len(p) == 0 {
-			continue
-		}
-		small := len(p) < writevMergeBytes
-		lacksSlot := n == writevChunk && !(small && merging)
-		full := lacksSlot || (small && len(scratch)+len(p) > cap(scratch))
-		if full {
-			if !c.writeChunk(n) {
-				n = 0
-				break
-			}
-			n = 0
-			scratch = scratch[:0]
-			merging = false
-		}
-		if !small {
-			l.iov[n] = p
-			n++
-			merging = false
-			continue
-		}
-		at := len(scratch)
-		scratch = append(scratch, p...)
-		if merging {
-			last := l.iov[n-1]
-			// The previous slice ends where this part begins in scratch, so extend it.
-			l.iov[n-1] = last[:len(last)+len(p)]
-		} else {
-			l.iov[n] = scratch[at:]
-			n++
-			merging = true
-		}
-	}
-	if n > 0 {
-		c.writeChunk(n)
-	}
-	c.Out = c.Out[:0]
-	// Do not retain slices of a mapping. After an unmap the runtime may reuse the address for its
-	// heap, and the garbage collector would follow the stale pointer.
-	clear(l.iov[:])
 }
 
-// writeChunk writes the first n slices of the loop's vector.
-func (c *Conn) writeChunk(n int) bool {
+// AppendBody adds b to the output, after what Out has now. Outside Borrow it copies b. A failed
+// write calls Handler.Closed at once.
+//
+// hot: 0 allocs.
+func (c *Conn) AppendBody(b []byte) {
+	l := c.loop
+	if l.borrower != c || len(b) < borrowedBytesMin {
+		c.Out = append(c.Out, b...)
+		return
+	}
+	l.addOutToVector(c)
+	l.vector = append(l.vector, b)
+	l.borrowedBytes += len(b)
+	// The next call can add two slices, and flushOut adds the end of Out.
+	if len(l.vector)+3 > writevChunk {
+		c.flushOut()
+	}
+}
+
+// addOutToVector adds the part of Out that the vector lacks. That slice keeps its bytes even if an
+// append moves Out to a larger array.
+func (l *Loop) addOutToVector(c *Conn) {
+	if len(c.Out) > l.outInVector {
+		l.vector = append(l.vector, c.Out[l.outInVector:])
+		l.outInVector = len(c.Out)
+	}
+}
+
+// EndBorrow writes or copies the bodies that c still refers to.
+//
+// hot: 0 allocs.
+func (c *Conn) EndBorrow() {
+	if l := c.loop; l.borrower == c {
+		if len(l.vector) > 0 {
+			c.flushOut()
+		}
+		l.borrower = nil
+	}
+}
+
+// Writev adds parts, which have size bytes, to the output; see Borrow. parts is borrowed for the
+// call, and is not modified.
+//
+// hot: 0 allocs.
+func (c *Conn) Writev(parts [][]byte, size int) {
+	c.Borrow(size)
+	for _, p := range parts {
+		if c.phase < phaseAbandoned {
+			c.AppendBody(p)
+			c.FlushIfFull()
+		}
+	}
+	c.EndBorrow()
+}
+
+// writeVector writes parts like write. It modifies parts.
+func (c *Conn) writeVector(parts [][]byte) bool {
 	if !c.admitWrite() {
 		return false
 	}
 	if c.tls != nil {
-		return c.writeEncrypted(c.loop.iov[:n]...)
+		return c.writeEncrypted(parts...)
 	}
 	size := 0
-	for _, p := range c.loop.iov[:n] {
+	for _, p := range parts {
 		size += len(p)
 	}
-	if rest := c.writeDirectly(c.loop.iov[:n]); len(rest) > 0 {
+	if rest := c.writeDirectly(parts); len(rest) > 0 {
 		_, _ = c.gc.Writev(rest) // gnet closes c on error, which afterWrite detects
 	}
 	return c.afterWrite(size)
@@ -303,12 +346,24 @@ func (c *Conn) updatePending(written int) {
 	}
 }
 
-// flushOut writes Out and keeps the buffer attached.
+// flushOut writes Out, with the bodies that c has borrowed, and keeps the buffer attached.
 func (c *Conn) flushOut() {
-	if len(c.Out) > 0 {
+	l := c.loop
+	if l.borrower == c && len(l.vector) > 0 {
+		l.addOutToVector(c)
+		// Empty the vector before the write, whose failure calls the handler.
+		parts := l.vector
+		l.vector = parts[:0]
+		l.outInVector = 0
+		l.borrowedBytes = 0
+		c.writeVector(parts)
+		// Do not retain slices of a mapping. After an unmap the runtime may reuse the address for
+		// its heap, and the garbage collector would follow the stale pointer.
+		clear(parts)
+	} else if len(c.Out) > 0 {
 		c.write(c.Out)
-		c.Out = c.Out[:0]
 	}
+	c.Out = c.Out[:0]
 }
 
 // flush writes every dirty connection once. The list may grow meanwhile, because a failed write
@@ -340,7 +395,11 @@ func (l *Loop) takeOut() *buffer.Buffer {
 }
 
 func (l *Loop) keepOut(b *buffer.Buffer) {
-	if cap(b.B) > outKeepBytes || len(l.outFree) >= outKeepMax {
+	// Keep a single large buffer. Without it, a consumer that gets hundreds of KiB in each iteration
+	// would make Out grow, and so allocate, every time.
+	isLarge := func(b *buffer.Buffer) bool { return cap(b.B) > outKeepBytes }
+	isSurplus := isLarge(b) && (cap(b.B) > largeOutKeepBytes || slices.ContainsFunc(l.outFree, isLarge))
+	if isSurplus || len(l.outFree) >= outKeepMax {
 		buffer.Put(b)
 		return
 	}

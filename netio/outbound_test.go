@@ -26,7 +26,7 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 		h := &scripted{frame: func(c *Conn, f []byte) {
 			if size := binary.BigEndian.Uint32(f); len(f) == 4 {
 				c.Out = binary.BigEndian.AppendUint32(c.Out, size)
-				c.Writev([][]byte{body[:size/2], body[size/2 : size]})
+				writeParts(c, [][]byte{body[:size/2], body[size/2 : size]})
 				return
 			}
 			c.Out = appendFrame(c.Out, f)
@@ -164,7 +164,7 @@ func TestWritevKeepsOrderAndParts(t *testing.T) {
 		want := bytes.Clone(c.Out)
 		parts := make([][]byte, rng.IntN(3000))
 		for i := range parts {
-			parts[i] = make([]byte, rng.IntN(1+rng.IntN(2*writevMergeBytes)))
+			parts[i] = make([]byte, rng.IntN(1+rng.IntN(2*borrowedBytesMin)))
 			_, _ = source.Read(parts[i])
 			want = append(want, parts[i]...)
 		}
@@ -175,7 +175,7 @@ func TestWritevKeepsOrderAndParts(t *testing.T) {
 			return n
 		}
 		before := lens()
-		c.Writev(parts)
+		writeParts(c, parts)
 		l.flush()
 		if !bytes.Equal(gc.out, want) {
 			t.Fatalf("%d parts: got %d bytes, want %d", len(parts), len(gc.out), len(want))
@@ -183,7 +183,7 @@ func TestWritevKeepsOrderAndParts(t *testing.T) {
 		if !slices.Equal(before, lens()) {
 			t.Fatal("the caller's slices were changed")
 		}
-		if l.iov[0] != nil || l.bytesOut != uint64(len(want)) {
+		if slices.ContainsFunc(l.vector[:cap(l.vector)], func(b []byte) bool { return b != nil }) || l.bytesOut != uint64(len(want)) {
 			t.Fatalf("a slice is kept, or %d bytes counted", l.bytesOut)
 		}
 	}
@@ -198,7 +198,7 @@ func TestWritevThroughASocketInPieces(t *testing.T) {
 	}
 	s := startServer(t, &scripted{frame: func(c *Conn, _ []byte) {
 		c.Out = binary.BigEndian.AppendUint32(c.Out, uint32(len(want)))
-		c.Writev(parts)
+		writeParts(c, parts)
 	}}, nil)
 	c := dial(t, s.addr)
 	for range 3 {

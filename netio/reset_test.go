@@ -60,7 +60,7 @@ func TestRequestsBeforeAResetAreServed(t *testing.T) {
 				}
 				c.Out = appendFrame(c.Out, frame)
 				if vectored {
-					c.Writev([][]byte{appendFrame(nil, frame)})
+					writeParts(c, [][]byte{appendFrame(nil, frame)})
 				}
 			},
 			closed: func(*Conn, error) { served <- frames },
@@ -83,7 +83,7 @@ func TestRequestsBeforeAResetAreServedOnAStalledConnection(t *testing.T) {
 	for name, stall := range map[string]func(*Conn){
 		"backed up": func(c *Conn) {
 			for c.OutboundBuffered() == 0 {
-				c.Writev([][]byte{make([]byte, 1<<20)})
+				writeParts(c, [][]byte{make([]byte, 1<<20)})
 			}
 		},
 		"paused": func(c *Conn) { c.PauseReading(time.Hour, SlowedByQuota) },

@@ -170,7 +170,7 @@ func TestTLSPipelinedFramesOfAllSizes(t *testing.T) {
 		random := rand.New(rand.NewPCG(1, 2))
 		inline := &scripted{frame: func(c *Conn, frame []byte) {
 			c.Out = binary.BigEndian.AppendUint32(c.Out, uint32(len(frame)))
-			c.Writev(slices.Collect(slices.Chunk(frame, 1+len(frame)/(1+random.IntN(20)))))
+			writeParts(c, slices.Collect(slices.Chunk(frame, 1+len(frame)/(1+random.IntN(20)))))
 		}}
 		posted := &scripted{frame: func(c *Conn, frame []byte) {
 			b := buffer.Get(len(frame) + 4)
@@ -197,7 +197,7 @@ func TestTLSPipelinedFramesOfAllSizes(t *testing.T) {
 
 func TestTLSClientThatDoesNotReadIsClosed(t *testing.T) {
 	body := make([]byte, 1<<20)
-	s := startServer(t, &scripted{frame: func(c *Conn, _ []byte) { c.Writev([][]byte{body}) }}, withTLS(t))
+	s := startServer(t, &scripted{frame: func(c *Conn, _ []byte) { writeParts(c, [][]byte{body}) }}, withTLS(t))
 	overTLS(dial(t, s.addr), 0).send(bytes.Repeat(requestOfSize(1), 100))
 	s.expectClosed(t, ErrOutboundHard, 1)
 	c := overTLS(dial(t, s.addr), 0)

@@ -107,7 +107,7 @@ func (l *Loop) IsInputCongested() bool { return l.srv.inbound.Used() > l.srv.inb
 //
 // hot: 0 allocs.
 func (c *Conn) FlushIfFull() {
-	if len(c.Out) > outFlushBytes {
+	if len(c.Out)+c.loop.borrowedBytes > outFlushBytes {
 		c.flushOut()
 	}
 }

@@ -49,7 +49,9 @@ func (s *Store) Confirmed() message.PhyOffset { return s.log.Confirmed() }
 func (s *Store) MinPhy() message.PhyOffset { return s.log.MinPhy() }
 
 // Slice returns n bytes of the log's mapping, or nil; see CommitLog.Slice for their lifetime.
-func (s *Store) Slice(phy message.PhyOffset, n int) []byte { return s.log.Slice(phy, n) }
+func (s *Store) Slice(pins *commitlog.Pins, phy message.PhyOffset, n int) []byte {
+	return s.log.Slice(pins, phy, n)
+}
 
 // ReadAt reads the log with pread; see CommitLog.ReadAt.
 func (s *Store) ReadAt(b []byte, phy message.PhyOffset) (int, error) { return s.log.ReadAt(b, phy) }

@@ -26,6 +26,8 @@ type (
 	Consumer         = consumequeue.Consumer
 	Place            = consumequeue.Place
 	MessageReader    = consumequeue.MessageReader
+	Views            = consumequeue.Views
+	Viewed           = consumequeue.Viewed
 	UnwrittenError   = consumequeue.UnwrittenError
 	ReadMode         = consumequeue.ReadMode
 	Index            = index.Index

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
 )
@@ -47,14 +48,16 @@ func BenchmarkHotRead(b *testing.B) {
 	}
 	mustDispatch(b, s, 0)
 	topic, units := []byte("TopicTest"), make([]Unit, 32)
+	var pins commitlog.Pins
 	b.ReportAllocs()
 	for b.Loop() {
 		q := s.LookupQueue(topic, 0)
 		n, _ := q.Units(units, q.Max()-32)
 		for _, u := range units[:n] {
-			if s.IsHot(u.Phy) && s.Slice(u.Phy, int(u.Size)) == nil {
+			if s.IsHot(u.Phy) && s.Slice(&pins, u.Phy, int(u.Size)) == nil {
 				b.Fatal("not mapped")
 			}
 		}
+		pins.Release()
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
 )
@@ -66,7 +68,7 @@ func TestRecordBytesMatchApache(t *testing.T) {
 		if string(got) != string(want) {
 			t.Errorf("got  %X\nwant %X", got, want)
 		}
-		if slice := s.Slice(8192, len(want)); string(slice) != string(want) {
+		if slice := mappedCopy(s, 8192, len(want)); string(slice) != string(want) {
 			t.Errorf("the mapping shows %X", slice)
 		}
 	})
@@ -88,7 +90,7 @@ func TestEndOfFileRule(t *testing.T) {
 				t.Fatalf("%d bytes to spare: the record is at %d, the one before ended at %d", spare, m.PhyOffset, at)
 			}
 			if m.PhyOffset == storetest.SegmentBytes {
-				mark := s.Slice(at, message.BlankBytes)
+				mark := mappedCopy(s, at, message.BlankBytes)
 				if left := storetest.SegmentBytes - int(at); binary.BigEndian.Uint32(mark) != uint32(left) ||
 					binary.BigEndian.Uint32(mark[4:]) != 0xCBD43194 {
 					t.Errorf("end mark % X, %d bytes were left", mark, left)
@@ -328,7 +330,9 @@ func TestReadingAllocatesNothing(t *testing.T) {
 	}
 	mustDispatch(t, s, 0)
 	topic, units := []byte("TopicTest"), make([]Unit, 32)
+	var pins commitlog.Pins
 	n := testing.AllocsPerRun(1000, func() {
+		defer pins.Release()
 		q := s.LookupQueue(topic, 3)
 		n, hot := q.Units(units, q.Max()-32)
 		switch {
@@ -338,7 +342,7 @@ func TestReadingAllocatesNothing(t *testing.T) {
 			t.Error("the newest units are not in memory")
 		case !s.IsHot(units[0].Phy):
 			t.Error("the newest records are not in memory")
-		case s.Slice(units[0].Phy, int(units[0].Size)) == nil:
+		case s.Slice(&pins, units[0].Phy, int(units[0].Size)) == nil:
 			t.Error("the newest records are not mapped")
 		case s.Confirmed() == 0:
 			t.Error("no record is confirmed")
@@ -366,7 +370,7 @@ func TestReadsStayInside(t *testing.T) {
 		{0, 10, true}, {end - 10, 10, true}, {end - 10, 11, false}, {end, 0, true}, {end, 1, false},
 		{storetest.SegmentBytes - 5, 5, true}, {storetest.SegmentBytes - 5, 6, false}, {-1, 4, false}, {0, -1, false}, {1 << 62, 1, false},
 	} {
-		if got := s.Slice(c.phy, c.n); (got != nil) != c.ok || len(got) > 0 && len(got) != c.n {
+		if got := mappedCopy(s, c.phy, c.n); (got != nil) != c.ok || len(got) > 0 && len(got) != c.n {
 			t.Errorf("Slice(%d, %d) has %d bytes", c.phy, c.n, len(got))
 		}
 	}
@@ -388,4 +392,11 @@ func TestDiskFullErrorNamesTheRemedy(t *testing.T) {
 		"free some space or raise diskSpaceWarningLevelRatio" {
 		t.Error(got)
 	}
+}
+
+// mappedCopy returns a copy of what Store.Slice returns.
+func mappedCopy(s *Store, phy message.PhyOffset, n int) []byte {
+	var pins commitlog.Pins
+	defer pins.Release()
+	return slices.Clone(s.Slice(&pins, phy, n))
 }

@@ -5,7 +5,6 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
-	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
 )
 
@@ -178,30 +177,4 @@ func (s *Store) warnAboutDisk() {
 		s.logger.Warn("commitlog files are too large for this disk; retention cannot delete the newest", "diskBytes", total,
 			"mappedFileSizeCommitLog", s.set.SegmentBytes, "hint", "use a larger disk, or a new store with smaller files")
 	}
-}
-
-// expiringFiles estimates how many log files retention will delete soon. They are unmapped early so
-// that deletion frees space immediately. Unmapping takes UnmapGraceTicks, so the estimate includes
-// the growth expected in that time. It must be called on every tick.
-func (s *Store) expiringFiles() int {
-	wrote := s.Wrote()
-	before := &s.wroteHistory[s.ticks%paceTicks]
-	grown := int64(0)
-	if s.ticks >= paceTicks {
-		grown = int64(wrote-*before) * commitlog.UnmapGraceTicks / paceTicks
-	}
-	*before = wrote
-	s.ticks++
-	set := &s.set.Current().Retention
-	files := 0
-	if int(s.usedPct.Load()) > set.UsedPct {
-		files = set.Batch
-	}
-	u, err := s.fsys.DiskUsage(s.LogDir())
-	if err != nil || grown == 0 {
-		return files
-	}
-	// A small disk has small files, so more than one batch of them can be due in that time.
-	excess := min(grown, u.Used+grown-(u.Used+u.Usable)/100*int64(set.UsedPct))
-	return files + int((max(excess, 0)+s.set.SegmentBytes-1)/s.set.SegmentBytes)
 }

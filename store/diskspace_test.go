@@ -13,7 +13,6 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
-	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
 )
@@ -131,7 +130,7 @@ func TestSmallDisk(t *testing.T) {
 	_, err := s.log.Sync(s.Wrote())
 	noError(t, err)
 	mustDispatch(t, s, 0)
-	for range commitlog.UnmapGraceTicks + 2 {
+	for range 2 {
 		s.tick()
 		s.cleaner.pass()
 	}

@@ -7,8 +7,6 @@ const (
 	recordOverheadMax = 64 << 10
 	// tickInterval is the period of the disk check, the hot window update and the checkpoint write.
 	tickInterval = time.Second
-	// paceTicks is the window over which the append rate is measured to predict disk usage.
-	paceTicks = 10
 	// firstPassIntervals delays the first retention pass, in units of cleanResourceInterval: one
 	// minute by default.
 	firstPassIntervals = 6

@@ -56,9 +56,7 @@ func TestMeasureRetention(t *testing.T) {
 	if _, err := s.CommitLog().Sync(s.Wrote()); err != nil {
 		t.Fatal(err)
 	}
-	for range commitlog.UnmapGraceTicks + 1 { // the old files are read with pread, as on a broker that has run for a while
-		s.log.Tick(0, *measureSegments)
-	}
+	s.log.Tick(0) // the old files are read with pread, as on a broker that has run for a while
 	body := string(bytes.Repeat([]byte("y"), 4<<10))
 	load := func(until func() bool) (appends, syncs []time.Duration) {
 		next := time.Now()

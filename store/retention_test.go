@@ -267,6 +267,9 @@ func TestForcedCleaning(t *testing.T) {
 	if before.UsedPercent() != 86 {
 		t.Fatalf("the disk is at %d %%", before.UsedPercent())
 	}
+	var pins commitlog.Pins
+	pinned := a.s.Slice(&pins, 0, 100)
+	copied := string(pinned)
 	a.pass(0)
 	a.expect("one young file", 1, 7)
 	if got := a.s.Retention(); got.Forced != 1 || got.PendingBytes != storetest.SegmentBytes {
@@ -274,11 +277,14 @@ func TestForcedCleaning(t *testing.T) {
 	}
 	a.pass(0)
 	a.expect("what is pending counts as free", 1, 7)
-	for range commitlog.UnmapGraceTicks + 1 {
-		a.s.tick()
+	a.s.tick()
+	if len(pinned) != 100 || string(pinned) != copied {
+		t.Errorf("the slice of a deleted file is %q, want %q", pinned, copied)
 	}
+	pins.Release()
+	a.s.tick()
 	a.pass(0)
-	a.expect("after the grace", 1, 7)
+	a.expect("after the release", 1, 7)
 	after, _ := a.fsys.DiskUsage("/s")
 	if got := a.s.Retention(); got.PendingBytes != 0 || got.Bytes != storetest.SegmentBytes ||
 		before.Used-after.Used < storetest.SegmentBytes-2*sysio.PageSize {
@@ -294,33 +300,6 @@ func TestForcedCleaning(t *testing.T) {
 	a.diskAt(95)
 	a.pass(0)
 	a.expect("cleanFileForciblyEnable=false", 0, 7)
-}
-
-// At a high append rate the oldest files are unmapped before the disk fills, so deleting them frees
-// space immediately. At a low rate they stay mapped.
-func TestQuicklyWrittenDisksUnmapAhead(t *testing.T) {
-	for _, perTick := range []int{0, 2} { // files: in a minute 0, or 8 % of the disk
-		t.Run(fmt.Sprint(perTick), func(t *testing.T) {
-			a := newAged(t)
-			a.fill(4)
-			a.diskAt(70)
-			for n := range paceTicks + 2 {
-				a.s.tick()
-				a.fill(4 + (n+1)*perTick)
-			}
-			for range commitlog.UnmapGraceTicks + 1 { // no more appends
-				a.s.tick()
-			}
-			if got := a.s.Retention().UsedPercent; got > 75 {
-				t.Fatalf("the disk is at %d %%, where mappings end in any case", got)
-			}
-			a.diskAt(86)
-			a.pass(0)
-			if got := a.s.Retention(); got.Forced == 0 || (got.PendingBytes == 0) != (perTick > 0) {
-				t.Errorf("%+v", got)
-			}
-		})
-	}
 }
 
 // Appends resume without a restart once space is available.
@@ -380,31 +359,14 @@ func TestFullDiskSkipsInitialDelay(t *testing.T) {
 	}
 }
 
-// While the disk is above diskMaxUsedSpaceRatio the next candidates are not mapped, so that
-// deleting them frees space at once.
-func TestCandidatesAreUnmappedEarly(t *testing.T) {
+// A deleted file frees its space at once, even if it was mapped.
+func TestDeletionUnmapsAFileThatIsNotPinned(t *testing.T) {
 	a := newAged(t)
-	a.fill(8)
-	a.diskAt(80)
-	for range commitlog.UnmapGraceTicks + 2 {
-		a.s.tick()
-	}
-	a.s.log.AwaitAllocator()
-	inUse := 0
-	for i, f := range a.s.log.Segments() {
-		if f.End >= a.s.Wrote() {
-			inUse++
-		} else if a.s.Slice(f.Start, 1) != nil {
-			t.Errorf("file %d is still mapped", i)
-		}
-	}
-	if _, mappings := a.fsys.Open(); mappings != inUse {
-		t.Errorf("%d mappings for %d files in use", mappings, inUse)
-	}
-	a.diskAt(86)
+	a.fill(4)
+	a.now.Add(88 * time.Hour.Milliseconds())
 	a.pass(0)
-	if got := a.s.Retention(); got.PendingBytes != 0 || got.Forced == 0 {
-		t.Errorf("%+v", got)
+	if got := a.s.Retention(); got.Files != 3 || got.PendingBytes != 0 {
+		t.Errorf("%d files were deleted and %d bytes wait to be freed, want 3 and 0", got.Files, got.PendingBytes)
 	}
 }
 
@@ -551,9 +513,7 @@ func TestReadsDuringDeletion(t *testing.T) {
 	a.fill(30)
 	q := a.s.Queue("T", 0)
 	units := unitsOf(t, q)
-	for range commitlog.UnmapGraceTicks + 2 {
-		a.s.log.Tick(0, 0) // preads and slices
-	}
+	a.s.log.Tick(0) // preads and slices
 	stop, done := make(chan struct{}), make(chan error, 3)
 	for seed := range uint64(3) {
 		go func() {

@@ -73,10 +73,6 @@ type Store struct {
 	indexSpace                        indexSpace     // likewise
 	shortOfSpace                      atomic.Bool
 
-	// Owned by tickLoop; see expiringFiles.
-	wroteHistory [paceTicks]message.PhyOffset // write offsets at recent ticks
-	ticks        int
-
 	loops     *loop.Group // the tick and the cleaner
 	closeOnce sync.Once
 	closeErr  error
@@ -152,7 +148,7 @@ func (s *Store) tickLoop(ctx context.Context) {
 
 func (s *Store) tick() {
 	s.checkDisk()
-	if s.log.Tick(s.log.HotWindow(), s.expiringFiles()) > 0 && s.cleaner.pending.Load() > 0 {
+	if s.log.Tick(s.log.HotWindow()) > 0 && s.cleaner.pending.Load() > 0 {
 		s.cleaner.wake.Notify()
 	}
 	s.queues.SweepRings()

@@ -2,9 +2,9 @@
 // connections. The rules are those of PullMessageProcessor and DefaultMessageStore.getMessage in
 // Apache RocketMQ 5.5.0.
 //
-// A front end calls Accept, then Scan, and Delivered when it responds. If Scan finds nothing, it
-// may park the request in the long-poll table; after the wake-up it calls Revalidate and scans
-// again. A Blocking scan must be preceded by Prepare.
+// A front end calls Accept, then Scan, Delivered when it responds, and Result.Release. If Scan
+// finds nothing, it may park the request in the long-poll table; after the wake-up it calls
+// Revalidate and scans again. A Blocking scan must be preceded by Prepare.
 //
 // request.go and scan.go are the ordinary pull. sql.go adds SQL92 filters, and kinds.go the
 // optional store kinds.

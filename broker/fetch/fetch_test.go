@@ -63,10 +63,8 @@ func (f *fixture) expect(r *Request, mode store.ReadMode, want string) {
 	if err := f.Scan(r, mode, &res); err != nil {
 		f.t.Fatal(err)
 	}
-	data := res.Copied
-	if mode == store.NonBlocking {
-		data = slices.Concat(res.Mapped...)
-	}
+	defer res.Release()
+	data := slices.Concat(res.Records...)
 	var bodies []byte
 	var v message.View
 	for rest := data; len(rest) > 0; rest = rest[v.Size:] {

@@ -19,7 +19,7 @@ import (
 func (s *Service) hiddenMessages(r *Request, c *store.Cursor) (messages int, more bool) {
 	if c.Unit().IsInner() {
 		if r.filter.IsSQL() {
-			return 1, true // the filter applies to each message, so Result.reader takes the record apart
+			return 1, true // the filter applies to each message, so Views.Message takes the record apart
 		}
 		messages = c.Collapse()
 		if messages == 0 {

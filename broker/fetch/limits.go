@@ -16,6 +16,9 @@ const (
 	// parseWorkPerByte is the work of parsing a filter, per byte of Matcher.Bytes.
 	parseWorkPerByte = 16
 
+	// readWork is the least work of reading a record on a cold reader; see filterWorkMax.
+	readWork = 256
+
 	// gzipContentMax is the largest decompressed size, in bytes, of a stored gzip body that a pull
 	// converts to zlib for a Remoting consumer. A larger body is delivered as it is stored.
 	gzipContentMax = 16 << 20

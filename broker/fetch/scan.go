@@ -22,20 +22,27 @@ type Result struct {
 	// Suggested is the id of the broker that the consumer should pull from next.
 	Suggested int64
 
-	// Mapped holds the records of a NonBlocking scan; adjacent ones share a slice. The slices point
-	// into the log's mapping, which is not pinned. Write or copy them before waiting for anything.
-	Mapped [][]byte
-	// Copied is the buffer that a Blocking scan appends the records to. The caller owns and resets
-	// it.
-	Copied []byte
+	// Records are read-only views in commit log format, which are valid until Release; see
+	// store.Views for what their owner must not do meanwhile.
+	Records [][]byte
 
+	views    store.Views
+	current  store.Viewed // the record that add looks into
 	units    [unitsPerRead]store.Unit
-	parts    []part
-	old      bool                 // the last unit is outside the memory window
-	work     int                  // see filterWorkMax
-	reader   *store.MessageReader // of a scan with an SQL92 filter
-	consumer store.Consumer       // of a Blocking scan
+	old      bool           // the last unit is outside the memory window
+	work     int            // see filterWorkMax
+	consumer store.Consumer // of a Blocking scan
 	statsKey []byte
+}
+
+// Release ends the views in Records. It must follow every Scan, even after an error.
+//
+// hot: 0 allocs.
+func (res *Result) Release() {
+	res.views.Release()
+	res.current = store.Viewed{}
+	clear(res.Records)
+	res.Records = res.Records[:0]
 }
 
 // ErrTooLarge means that the next message exceeds Request.MaxBytes. Result.Bytes is its size.
@@ -51,20 +58,19 @@ func (s *Service) BatchBytes() int {
 // administrator has reset the group's offset, it returns that offset instead.
 //
 // A NonBlocking scan is safe on an event loop. Its only error is store.ErrWouldBlock: repeat it as
-// Blocking on another goroutine. A Blocking scan validates each record and skips corrupt ones.
-// Only a Blocking scan evaluates an SQL92 filter. It waits neither for a tier nor for the log's
-// disk; see store.Pending.
+// Blocking on another goroutine. A Blocking scan skips corrupt records. It waits neither for a tier
+// nor for the log's disk; see store.Pending.
 //
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
-	if r.pending != nil {
+	// Parsing a filter can take too long for an event loop, and it is Prepare that reports an error.
+	if r.pending != nil || !r.filter.Parsed() || r.filter.Parse() != nil {
 		return store.ErrWouldBlock
 	}
-	start := len(res.Copied)
+	r.filter.WarnIfMistaken(s.logger, r.group.Name(), r.topic.Name())
 	err := s.scan(r, mode, res)
 	// If retention deleted the units during the read, the queue has a new minimum.
 	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < scanAttemptsMax; tries++ {
-		res.Copied = res.Copied[:start]
 		err = s.scan(r, mode, res)
 	}
 	res.Code = res.Status.code(r.Offset)
@@ -76,7 +82,7 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 }
 
 // IsRecent reports whether r begins among the newest units of its queue, at a record that is in
-// memory. Such a pull may need a Blocking scan, as for an SQL92 filter, but should not wait behind
+// memory. Such a pull may need a Blocking scan, as for a costly filter, but should not wait behind
 // the pulls of old messages. A pull whose filter has yet to be parsed counts as recent. res is
 // scratch space.
 //
@@ -158,7 +164,7 @@ func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 	return s.read(r, mode, s.store.Wrote()-message.PhyOffset(s.MemoryWindow()), res)
 }
 
-// reset empties the result of an earlier scan, except for Copied.
+// reset empties the result of an earlier scan.
 //
 // hot: 0 allocs.
 func (res *Result) reset(q *store.Queue) {
@@ -166,9 +172,8 @@ func (res *Result) reset(q *store.Queue) {
 	res.Max = q.Max()
 	res.Messages = 0
 	res.Bytes = 0
-	res.parts = res.parts[:0]
-	res.Mapped = res.Mapped[:0]
 	res.work = 0
+	res.Release()
 }
 
 // outOfRange reports whether r is outside the offsets from lowest to Max, and if so sets Status and
@@ -204,15 +209,6 @@ func (res *Result) outOfRange(r *Request, lowest message.QueueOffset) bool {
 //
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) read(r *Request, mode store.ReadMode, memoryFrom message.PhyOffset, res *Result) error {
-	// An expression comes from a client, and may take too long for an event loop.
-	if mode == store.NonBlocking && r.filter.IsSQL() {
-		return store.ErrWouldBlock
-	}
-	if mode == store.NonBlocking && r.Restricted && topics.MayBeShared(r.topic.NameBytes()) {
-		// Several groups can share this retry topic, so each record must be checked for its group.
-		// Only a Blocking scan looks into the records.
-		return store.ErrWouldBlock
-	}
 	res.Status = StatusNoMatchedMessage
 	err := s.collect(r, mode, memoryFrom, res)
 	if err != nil && respondsAheadOfFetch(r, mode, res, err) {
@@ -227,25 +223,6 @@ func (s *Service) read(r *Request, mode store.ReadMode, memoryFrom message.PhyOf
 		return err
 	}
 	res.Status = StatusFound
-	return s.mapParts(res)
-}
-
-// mapParts fills in res.Mapped. A Blocking scan has no parts.
-//
-// hot: 0 allocs once res.Mapped has grown.
-func (s *Service) mapParts(res *Result) error {
-	for _, p := range res.parts {
-		// The kernel may have evicted even recent pages. Writing one to the socket would stop the
-		// event loop, with all its connections, until the disk has read it.
-		if !s.store.CommitLog().IsResident(p.from, p.end()) {
-			return store.ErrWouldBlock
-		}
-		data := s.store.Slice(p.from, p.size)
-		if data == nil {
-			return store.ErrWouldBlock // a Blocking scan finds out why, such as a deleted file
-		}
-		res.Mapped = append(res.Mapped, data)
-	}
 	return nil
 }
 
@@ -263,9 +240,8 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 	if mode == store.Blocking {
 		res.consumer = store.Consumer{Group: r.group.Name(), Conn: uint64(r.Conn), Account: r.Account, Tags: r.filter, Count: wanted}
 		c.ReadFor(&res.consumer)
-	}
-	if r.filter.IsSQL() {
-		res.reader = &store.MessageReader{Consumer: &res.consumer}
+		res.views.Mode = mode
+		res.views.Reader.Consumer = &res.consumer
 	}
 
 	for c.Next() {
@@ -289,8 +265,8 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 			continue
 		}
 		res.old = u.Phy < memoryFrom
-		if res.reader != nil { // SQL92 selects single messages, whose size the limits below need
-			*u, err = res.reader.Resolve(r.queue, c.Offset(), *u)
+		if r.filter.IsSQL() { // SQL92 selects single messages, whose size the limits below need
+			*u, err = res.views.Resolve(r.queue, c.Offset(), *u)
 			if err != nil {
 				break
 			}
@@ -301,16 +277,13 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 		if res.full(cfg, wanted, messages, int(u.Size), cmp.Or(r.QuotaBytes, pullBodyMax)) {
 			break
 		}
-		if err = s.add(r, mode, &c, messages, res); err != nil {
+		if err = s.add(r, &c, messages, res); err != nil {
 			break
 		}
 	}
 
 	res.Next = c.Offset()
 	res.Max = max(res.Max, c.Offset()) // a response must not point past the end that it reports
-	// Drop the reader, which holds a record. res lives as long as its goroutine, and would keep
-	// that record in memory.
-	res.reader = nil
 	if err != nil {
 		return err
 	}
@@ -323,7 +296,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 // hot: 0 allocs.
 func (res *Result) full(cfg *config.Config, wanted, messages, size, quotaBytes int) bool {
 	if res.work >= filterWorkMax {
-		return true // other pulls are waiting for this cold reader
+		return true // other pulls are waiting for this thread
 	}
 	if res.Messages == 0 {
 		return false // a record above the limits would otherwise block its queue for ever
@@ -335,51 +308,25 @@ func (res *Result) full(cfg *config.Config, wanted, messages, size, quotaBytes i
 	return res.Messages+messages > min(countMax, wanted) || res.Bytes+size > min(bytesMax, quotaBytes, pullBodyMax)
 }
 
-// add adds the record at the cursor, which has this many messages, to res.
+// add adds the record at the cursor, which has this many messages, to res, unless the record is
+// corrupt, deleted or filtered out.
 //
 // hot: 0 allocs in NonBlocking mode.
-func (s *Service) add(r *Request, mode store.ReadMode, c *store.Cursor, messages int, res *Result) error {
-	u := c.Unit()
-	if mode == store.NonBlocking {
-		// Leave a record that is not recent to a Blocking scan. It is probably on the disk. It may
-		// also be from before this start, and only a Blocking scan validates such a record and
-		// converts a gzip body.
-		if s.store.MayBeGzip(c.Queue(), u.Phy) || !s.store.IsHot(u.Phy) {
-			return store.ErrWouldBlock
-		}
-		res.addPart(u, messages)
-		return nil
-	}
+func (s *Service) add(r *Request, c *store.Cursor, messages int, res *Result) error {
+	u := *c.Unit()
 	// Only the first record can exceed the memory that the caller has reserved; see full.
-	if res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes {
+	if res.views.Mode == store.Blocking && res.Messages == 0 && r.MaxBytes > 0 && int(u.Size) > r.MaxBytes {
 		res.Bytes = int(u.Size)
 		return ErrTooLarge
 	}
-	return s.addCopy(r, c.UnitOffset(), u, messages, res)
-}
-
-// addCopy reads a record of n messages into res.Copied, unless it is corrupt, deleted or filtered
-// out.
-func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit, n int, res *Result) (err error) {
-	var view message.View
-	start := len(res.Copied)
-	if res.reader != nil {
-		res.Copied, err = res.reader.Read(r.queue, res.Copied, offset, *u, &view)
-	} else {
-		res.Copied, err = res.consumer.ReadRecord(r.queue, res.Copied, offset, *u, &view)
-	}
+	record, err := s.view(r, c.UnitOffset(), u, res)
 	switch {
-	case err == nil && r.Restricted && topics.IsForeignRetry(&view):
-		res.Copied = res.Copied[:start]
-		res.work += int(u.Size)
-	case err == nil && r.filter.IsSQL() && !s.selects(r, view.Properties, int(u.Size), res):
-		res.Copied = res.Copied[:start]
-	case err == nil:
-		if view.SysFlag&message.SysFlagCompressed != 0 && message.IsGzip(view.Body) {
-			res.convertGzip(start, &view)
-		}
-		res.Messages += n
-		res.Bytes += len(res.Copied) - start
+	case record != nil:
+		res.Records = append(res.Records, record)
+		res.Messages += messages
+		res.Bytes += len(record)
+	case err == nil: // filtered out
+		res.views.Unread()
 	case errors.Is(err, store.ErrOutOfRange):
 		// Retention has deleted the log file, and has yet to trim the queue.
 		res.Status = StatusMessageWasRemoving
@@ -392,24 +339,39 @@ func (s *Service) addCopy(r *Request, offset message.QueueOffset, u *store.Unit,
 	return nil
 }
 
-// part is a contiguous range of the log.
-type part struct {
-	from message.PhyOffset
-	size int
-}
-
-func (p part) end() message.PhyOffset { return p.from + message.PhyOffset(p.size) }
-
-// addPart adds a record to the result and merges it with the previous one if they are adjacent. A
-// part never spans segments, because at least 8 bytes follow a segment's last record.
+// view returns the record of u as the consumer gets it, or nil if the consumer must not get it.
 //
-// hot: 0 allocs once res.parts has grown.
-func (res *Result) addPart(u *store.Unit, messages int) {
-	res.Messages += messages
-	res.Bytes += int(u.Size)
-	if n := len(res.parts); n > 0 && res.parts[n-1].end() == u.Phy {
-		res.parts[n-1].size += int(u.Size)
-		return
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) view(r *Request, offset message.QueueOffset, u store.Unit, res *Result) (record []byte, err error) {
+	m := &res.current
+	isOnLoop := res.views.Mode == store.NonBlocking
+	if isOnLoop && s.store.MayBeGzip(r.queue, u.Phy) {
+		return nil, store.ErrWouldBlock // converting its body may take long
 	}
-	res.parts = append(res.parts, part{u.Phy, int(u.Size)})
+	// Several groups can share a retry topic, so each of its records must be checked for its group.
+	mayBeForeign := r.Restricted && topics.MayBeShared(r.topic.NameBytes())
+	if r.filter.IsSQL() {
+		err = s.viewSelected(r, offset, u, res)
+		if err != nil || m.Record == nil {
+			return nil, err
+		}
+	} else {
+		m.Record, err = res.views.Record(r.queue, offset, u)
+		// An ordinary pull does not look into its records, each of which would be a cache miss.
+		if err != nil || (isOnLoop && !mayBeForeign) {
+			return m.Record, err
+		}
+		if message.ParseView(m.Record, &m.View) != nil {
+			return nil, store.ErrWouldBlock // a Blocking read would have reported the corruption
+		}
+	}
+
+	switch {
+	case r.Restricted && topics.IsForeignRetry(&m.View):
+		res.work += int(u.Size)
+		return nil, nil
+	case m.View.SysFlag&message.SysFlagCompressed != 0 && message.IsGzip(m.View.Body):
+		return res.convertGzip(m), nil
+	}
+	return m.Record, nil
 }

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/broker/filter"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -40,14 +41,9 @@ func (r *Request) IsSQL() bool { return r.filter.IsSQL() }
 // Its results are those of Accept. It must not run on an event loop.
 func (s *Service) Prepare(r *Request) (forbidden int32, err *wire.Error) {
 	if p := r.pending; p != nil {
-		forbidden, err = s.accept(&p.header, p.lite, store.Blocking, r)
-	} else {
-		err = r.parseFilter() // Revalidate may have replaced it
+		return s.accept(&p.header, p.lite, store.Blocking, r)
 	}
-	if err == nil {
-		r.filter.WarnIfMistaken(s.logger, r.group.Name(), r.topic.Name())
-	}
-	return forbidden, err
+	return 0, r.parseFilter() // Revalidate may have replaced it
 }
 
 func (r *Request) parseFilter() *wire.Error {
@@ -72,30 +68,56 @@ func (r *Request) Skip(res *Result, wait time.Duration) bool {
 	return true
 }
 
-// selects evaluates the SQL92 filter of r for a record, and counts the work.
-func (s *Service) selects(r *Request, properties []byte, recordBytes int, res *Result) bool {
-	res.work += recordBytes
-	f := r.filter
-	if name, retry := strings.CutPrefix(r.topic.Name(), wire.RetryPrefix); retry && s.config.Load().FilterSupportRetry {
-		// As in ExpressionForRetryMessageFilter, a message passes unless its group has a valid
-		// filter for the topic that it came from.
-		group := s.clients.LookupGroup([]byte(name))
-		if group == nil {
-			return true
-		}
-		topic, _ := message.GetProperty(properties, message.PropertyRetryTopic)
-		subscription := group.Subscription(topic)
-		if subscription == nil || !subscription.IsSQL() {
-			return true
-		}
-		f = &subscription.Matcher
-		if !f.Parsed() { // one retry queue can make a pull parse the filters of many topics
-			res.work += f.Bytes() * parseWorkPerByte
-		}
-		if f.Parse() != nil {
-			return true
-		}
+// viewSelected reads the message at offset into res.current, and leaves its Record nil if the SQL92
+// filter of r rejects it. The body of a rejected message is neither read nor checked.
+//
+// hot: 0 allocs in NonBlocking mode.
+func (s *Service) viewSelected(r *Request, offset message.QueueOffset, u store.Unit, res *Result) error {
+	m := &res.current
+	if err := res.views.Message(r.queue, offset, u, m); err != nil {
+		return err
 	}
-	res.work += f.Cost(len(properties))
-	return f.MatchProperties(properties)
+	isOnLoop := res.views.Mode == store.NonBlocking
+	if !isOnLoop {
+		res.work += max(len(m.Record), readWork)
+	}
+	f := s.filterFor(r, m.View.Properties)
+	if f == nil {
+		return m.Load()
+	}
+	if !f.Parsed() { // one retry queue can make a pull parse the filters of many topics
+		if isOnLoop {
+			return store.ErrWouldBlock
+		}
+		res.work += f.Bytes() * parseWorkPerByte
+	}
+
+	res.work += f.Cost(len(m.View.Properties))
+	if isOnLoop && res.work > filter.LoopCostMax {
+		return store.ErrWouldBlock
+	}
+	if f.Parse() != nil || f.MatchProperties(m.View.Properties) {
+		return m.Load()
+	}
+	m.Record = nil
+	return nil
+}
+
+// filterFor returns the SQL92 filter for a record that r reads, or nil if the record passes anyway.
+// As in ExpressionForRetryMessageFilter, a message in a retry topic passes unless its group has a
+// valid filter for the topic that it came from.
+func (s *Service) filterFor(r *Request, properties []byte) *filter.Matcher {
+	name, isRetry := strings.CutPrefix(r.topic.Name(), wire.RetryPrefix)
+	if !isRetry || !s.config.Load().FilterSupportRetry {
+		return r.filter
+	}
+	group := s.clients.LookupGroup([]byte(name))
+	if group == nil {
+		return nil
+	}
+	topic, _ := message.GetProperty(properties, message.PropertyRetryTopic)
+	if subscription := group.Subscription(topic); subscription != nil && subscription.IsSQL() {
+		return &subscription.Matcher
+	}
+	return nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"peregrine/broker/filter/sql92"
 	"peregrine/broker/tables/names"
+	"peregrine/internal/shrink"
 	"peregrine/wire"
 )
 
@@ -61,8 +62,8 @@ func parseFailed(reason string) *wire.Error {
 	return wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed: "+reason)
 }
 
-// IsSQL reports whether the matcher is an SQL92 expression. Such a matcher passes every tags code,
-// and MatchProperties must not run on an event loop.
+// IsSQL reports whether the matcher is an SQL92 expression. Such a matcher passes every tags code. An
+// event loop may call its MatchProperties only once it is Parsed, and within LoopCostMax.
 func (m *Matcher) IsSQL() bool { return m.sql != nil }
 
 // Parsed reports whether Parse returns at once.
@@ -87,9 +88,14 @@ func (m *Matcher) WarnIfMistaken(logger *slog.Logger, group, topic string) {
 	if m.sql == nil || m.sql.expression.Mistake() == "" || m.sql.warned.Swap(true) {
 		return
 	}
-	logger.Warn("an SQL92 filter probably has a mistake", "group", group, "topic", topic,
+	logger.Warn("an SQL92 filter probably has a mistake", "group", names.Quote(group), "topic", names.Quote(topic),
 		"filter", names.Quote(m.sql.text), "hint", m.sql.expression.Mistake())
 }
+
+// LoopCostMax is the total Cost that an event loop spends on one pull or pop, which takes less than
+// a millisecond. It covers the 800 messages that a pull examines by default, if the expression is
+// ordinary. A worker takes over from there. The simulation lowers it.
+var LoopCostMax = shrink.Limit("filter.LoopCostMax", 1<<20, 1024)
 
 // Cost estimates the work of an SQL92 expression for properties of this size, in bytes searched. A
 // scan adds it to the bytes that it has read, and stops at a limit. It is 0 for tags.

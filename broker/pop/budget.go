@@ -8,6 +8,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 // memoryShare divides memory among accounts, and by the same rule among groups and clients: each
@@ -97,8 +98,8 @@ func count[K comparable](m *map[K]int64, key K, n int64) int64 {
 	return n
 }
 
-// resultBudget bounds the memory of the records that pops have read into their results and that are
-// not yet sent to the clients.
+// resultBudget bounds the memory of the records that workers have read for pops, and that are not
+// yet sent to the clients. A search on an event loop only views records, and takes no memory.
 type resultBudget struct {
 	memory *budget.Pool
 	freed  atomic.Pointer[chan struct{}] // closed by the next release
@@ -120,9 +121,6 @@ func (b *resultBudget) take(by account.ID, n int64) bool {
 }
 
 func (b *resultBudget) release(by account.ID, n int64) {
-	if n == 0 {
-		return
-	}
 	b.memory.Add(by, -n)
 
 	// There is rarely a waiter, so load before the more expensive swap. Only the release that gets
@@ -154,7 +152,8 @@ func (b *resultBudget) room(by account.ID, n int64) <-chan struct{} {
 	return c
 }
 
-// Result is the outcome of a pop. Its records count against a memory budget until it is released.
+// Result is the outcome of a pop. It must be released, and its owner must not wait for a client
+// before that; see store.Views.
 type Result struct {
 	// Fetched is set if Peek has failed because it waits for the tier; see store.Pending.
 	Fetched <-chan struct{}
@@ -166,53 +165,45 @@ type Result struct {
 	// Rest is the number of messages that remain in the queues that were read.
 	Rest int64
 
-	buffers  []*[]byte // hold the records of Messages, in their order
-	bytes    int       // of Messages
+	views    store.Views
+	bytes    int // of Messages
 	budget   *resultBudget
 	account  account.ID
 	reserved int64
 }
 
-var buffers = sync.Pool{New: func() any { return new([]byte) }}
-
-// bufferFor returns the buffer to which the next record, of that size, is appended. A large result
-// uses several buffers. A single buffer would outgrow the pool, and each pop would then allocate
-// and copy several times the size of its result. The limit leaves room for append to round up.
-func (res *Result) bufferFor(size int64) *[]byte {
-	if n := len(res.buffers); n > 0 {
-		last := res.buffers[n-1]
-		if len(*last) == 0 || int64(len(*last))+size <= pooledBytesMax/2 {
-			return last
-		}
-	}
-	next := buffers.Get().(*[]byte)
-	res.buffers = append(res.buffers, next)
-	return next
-}
-
-// Unreserve takes the records out of the budget of results, for a caller that accounts for them
-// itself while it waits for its client. They stay valid until Release.
-func (res *Result) Unreserve() {
-	if res.budget != nil {
-		res.budget.release(res.account, res.reserved)
-		res.budget = nil
-	}
+// ReleaseRecords releases the result, but keeps Messages. It is for a caller that has replaced the
+// records that it still needs with copies.
+func (res *Result) ReleaseRecords() {
+	res.views.Release()
+	res.unreserve(res.reserved)
 }
 
 // Release empties the result for reuse. Its views become invalid. Search calls it first.
 func (res *Result) Release() {
-	res.Unreserve()
-
-	// The pool is outside the budget, so it does not keep the buffers of large messages.
-	for _, buf := range res.buffers {
-		if cap(*buf) <= pooledBytesMax {
-			*buf = (*buf)[:0]
-			buffers.Put(buf)
-		}
-	}
-	clear(res.buffers)
+	res.ReleaseRecords()
 	clear(res.Messages)
-	*res = Result{Messages: res.Messages[:0], buffers: res.buffers[:0]}
+	*res = Result{Messages: res.Messages[:0], views: res.views}
+}
+
+// reserve takes the memory for a record of that size from the budget, if a worker reads it.
+func (res *Result) reserve(size int) bool {
+	if res.views.Mode == store.NonBlocking {
+		return true
+	}
+	ok := res.budget.take(res.account, copies*int64(size))
+	if ok {
+		res.reserved += copies * int64(size)
+	}
+	return ok
+}
+
+// unreserve returns up to n bytes to the budget.
+func (res *Result) unreserve(n int64) {
+	if n = min(n, res.reserved); n > 0 {
+		res.reserved -= n
+		res.budget.release(res.account, n)
+	}
 }
 
 // recentSet remembers the latest messages that were retried early, while an earlier handle of

@@ -95,15 +95,14 @@ func (sub *subscription) labelOf(d *delivery) []byte {
 }
 
 // unwrap extracts the popped message from v, the copy that was made for d when its log file
-// expired. It appends the message's record to dst, and decodes it into v. It fails if v is the copy
-// of another message.
-func (sub *subscription) unwrap(dst []byte, d *delivery, v *message.View) ([]byte, error) {
+// expired. It returns the message's record, which is a part of the copy, and decodes it into v. It
+// fails if v is the copy of another message.
+func (sub *subscription) unwrap(d *delivery, v *message.View) ([]byte, error) {
 	record, isOwn := bytes.CutPrefix(v.Body, sub.labelOf(d))
-	b := append(dst, record...)
-	if !isOwn || message.ParseView(b[len(dst):], v) != nil {
-		return dst, store.ErrNoRecord
+	if !isOwn || message.ParseView(record, v) != nil {
+		return nil, store.ErrNoRecord
 	}
-	return b, nil
+	return record, nil
 }
 
 // copyForward copies the unacknowledged messages in [from, to) to the end of the log, so that

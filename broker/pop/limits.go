@@ -47,8 +47,6 @@ const (
 	recipientWait   message.Millis = 90_000
 	unconfirmedWait message.Millis = 10_000
 
-	// pooledBytesMax is the largest buffer that is reused.
-	pooledBytesMax = 256 << 10
 	// copiersMax is how many subscriptions copy expired messages or dead letters at a time.
 	copiersMax = 4
 	// prefetchedRetriesMax is how many expired messages a subscription reads from the disk

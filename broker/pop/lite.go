@@ -225,6 +225,9 @@ func (t *Taker) takeOne(source *store.Queue, offset message.QueueOffset, u store
 		earlier = history.deliveryAt(source, offset)
 	}
 	m, got := p.read(source, offset, u, earlier)
+	if got == taken {
+		got = p.load(m)
+	}
 	if got != taken {
 		return got
 	}

@@ -22,6 +22,7 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 
 	// The empty subscription only lets search.read reach the service. It is never registered.
 	res.budget = &s.results
+	res.views.Mode = store.Blocking
 	p := search{r: &Request{Count: count}, res: res, mode: store.Blocking, sub: &subscription{s: s}, work: scanUnitsMax}
 	units := make([]store.Unit, CountMax)
 	for retry := range uint8(3) {
@@ -59,10 +60,13 @@ func (p *search) peekQueue(key subKey, source *store.Queue, from Handle, units [
 		}
 
 		m, got := p.read(source, next, *c.Unit(), nil)
+		if got == taken {
+			got = p.load(m)
+		}
 		if got == left && !p.full {
 			break // the queue cannot be read now, and the peek will fail
 		}
-		if m == nil {
+		if got != taken {
 			continue
 		}
 		if !p.sub.s.belongsTo(key, from.Retry, &m.View) {

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/tables/groups"
-	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -15,7 +14,7 @@ import (
 )
 
 // ErrWouldBlock is returned in store.NonBlocking mode, without any effect, by a request that needs
-// the disk, a lock that another goroutine holds, or much work. Repeat it as store.Blocking on a
+// the disk, a lock that a worker holds, or much work. Repeat it as store.Blocking on a
 // goroutine that may block. Compare with ==.
 var ErrWouldBlock = wire.NewError(wire.ResponseSystemError, "the POP request may have to wait, so a network thread cannot serve it")
 
@@ -61,6 +60,15 @@ func (p *Poll) DeadLettered() (messages, bytes int) { return p.search.dead, p.se
 // An empty response would then tell the client, wrongly, that there are none.
 func (p *Poll) AwaitsDisk() bool { return p.search.unread.onDisk }
 
+// NeedsRoom returns the size of the message that the last Search has left because it exceeds
+// Request.RoomBytes, if the Search has found nothing else. Otherwise it returns 0.
+func (p *Poll) NeedsRoom() int {
+	if p.Result.Found {
+		return 0
+	}
+	return p.search.needsRoom
+}
+
 // Search looks for messages once, and fills p.Result. If it finds none, wait reports whether p may
 // be parked: it has a Wait or AwaitsDisk, is not cancelled, and the broker is not stopping.
 //
@@ -76,15 +84,15 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 	if p.AttemptID != "" && p.arrival == 0 {
 		p.arrival = NewMark()
 	}
-	// An SQL92 expression comes from a client, and may take too long for an event loop.
 	if p.Filter != nil && p.Filter.IsSQL() {
-		if mode == store.NonBlocking {
+		// The expression comes from a client, and parsing it may take too long for an event loop.
+		if mode == store.NonBlocking && !p.Filter.Parsed() {
 			return false, ErrWouldBlock
 		}
 		if err := p.Filter.Parse(); err != nil {
 			return false, err
 		}
-		p.Filter.WarnIfMistaken(s.o.Logger, names.Quote(p.Group), names.Quote(p.Topic))
+		p.Filter.WarnIfMistaken(s.o.Logger, p.Group, p.Topic)
 	}
 	if err := p.validate(); err != nil {
 		return false, err
@@ -94,6 +102,9 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 		err = s.searchLite(p)
 	} else {
 		err = s.attempt(p)
+	}
+	if err == nil && mode == store.Blocking {
+		err = s.loadBodies(p)
 	}
 	foundNothing := err == nil && !p.Result.Found
 	mayWait := p.Wait > 0 || p.AwaitsDisk()

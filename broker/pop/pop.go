@@ -51,6 +51,8 @@ type Request struct {
 	Probe bool
 	// QuotaBytes, if not 0, limits the size of a result with more than one message.
 	QuotaBytes int
+	// RoomBytes, if not 0, limits the size of any result; see Poll.NeedsRoom.
+	RoomBytes int
 	// Account is whom the pop is charged to.
 	Account account.ID
 	// Lite, if it has an ID, makes the pop read the lite topics of Topic to which that client has
@@ -72,13 +74,13 @@ type Handle struct {
 // Message is one delivered message.
 type Message struct {
 	Handle Handle
-	// View is the stored record, copied; it aliases memory of the Result. For a retry its Topic is
-	// the retry topic.
-	View message.View
-	// Record is the encoded form of View.
-	Record []byte
+	// Viewed is the stored record, which is read-only and valid until the Result is released. For a
+	// retry its Topic is the retry topic.
+	store.Viewed
 	// ReconsumeTimes is the number of earlier counted deliveries, also for ordered pops.
 	ReconsumeTimes int32
+
+	size int // what it counts toward the limits of its Result
 }
 
 // ErrStaleHandle reports a handle that is forged, expired or superseded. Nothing has changed.

@@ -184,27 +184,6 @@ func TestEndedPopTakesNothing(t *testing.T) {
 	})
 }
 
-func TestLargeResultUsesOnlyBuffersThatThePoolKeeps(t *testing.T) {
-	run(t, func(f *fixture) {
-		body := func(i int) string { return strings.Repeat(string(rune('A'+i)), 20_000) }
-		for i := range CountMax {
-			f.put(0, body(i))
-		}
-		var res Result
-		defer res.Release()
-		f.ok(f.Pop(f.t.Context(), request(), &res))
-		f.equal("messages", len(res.Messages), CountMax)
-		for i, m := range slices.Backward(res.Messages) {
-			f.equal("the body of message "+strconv.Itoa(i)+" is intact", string(m.View.Body) == body(i), true)
-			res.dropLast()
-		}
-		for _, buf := range res.buffers {
-			f.equal("bytes left after all reads were undone", len(*buf), 0)
-			f.equal("capacity above the pool's limit", max(cap(*buf)-pooledBytesMax, 0), 0)
-		}
-	})
-}
-
 func TestFilterSkipsWithBoundedWork(t *testing.T) {
 	run(t, func(f *fixture) {
 		f.put(0, append(slices.Repeat([]string{"x"}, scanUnitsMax+10), "a")...)
@@ -360,11 +339,11 @@ func TestLimits(t *testing.T) {
 		f.results.memory.SetCeiling(1)
 		f.put(0, "a", "b")
 		var res Result
-		f.ok(f.Pop(f.t.Context(), request(), &res))
-		held := f.hold()
+		f.ok(f.Pop(f.t.Context(), request(), &res)) // only workers take memory, and they make a group's first pop
+		held := f.hold(group("H"))
 		f.equal("without memory", []string{describe(&res), ended(held)}, "[a waiting]")
 		res.Release()
-		f.equal("with memory", ended(held), "b")
+		f.equal("with memory", ended(held), "a b")
 	})
 	run(t, func(f *fixture) {
 		f.put(0, "a", "b", "c")

@@ -426,7 +426,7 @@ func (sub *subscription) readAgain(reader *store.MessageReader, d *delivery, v *
 	if err != nil || !d.isCopied() {
 		return record, err
 	}
-	return sub.unwrap(record[:0], d, v)
+	return sub.unwrap(d, v)
 }
 
 // noteLost reports a delivery whose message can no longer be read.

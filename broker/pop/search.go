@@ -27,20 +27,21 @@ type search struct {
 	found bool // by a probe
 	// needs is the memory that a record needed and did not get, because the results of other pops
 	// hold it. Park then waits for that memory.
-	needs  int64
-	unread unreadable
+	needs     int64
+	needsRoom int // see Poll.NeedsRoom
+	unread    unreadable
 
 	dead, deadBytes int // see Poll.DeadLettered
 
 	// Valid during one run.
-	w        *scratch
-	reader   store.MessageReader
-	consumer store.Consumer
-	now      message.Millis
-	popTime  message.Millis
-	work     int  // units left to examine
-	full     bool // no further record fits
-	blocked  bool // no other message may overtake the message that is being read from the disk
+	w          *scratch
+	consumer   store.Consumer
+	now        message.Millis
+	popTime    message.Millis
+	work       int  // units left to examine
+	filterCost int  // see filter.LoopCostMax
+	full       bool // no further record fits
+	blocked    bool // no other message may overtake the message that is being read from the disk
 }
 
 // run searches once and logs the deliveries. It requires sub.mu. Without a message, it leaves the
@@ -120,14 +121,15 @@ func (p *search) beginRun() {
 	if tags := p.sub.unitFilter(p.r.Filter).tags; tags != nil {
 		p.consumer.Tags = tags
 	}
-	p.reader.Consumer = &p.consumer
+	p.res.views.Mode = p.mode
+	p.res.views.Reader.Consumer = &p.consumer
 }
 
 // endRun gives up the buffers, which a held pop must not keep.
 func (p *search) endRun() {
 	p.sub.s.scratches.Put(p.w)
 	p.w = nil
-	p.reader = store.MessageReader{}
+	p.res.views.Reader = store.MessageReader{}
 }
 
 // count updates the traffic statistics.
@@ -138,7 +140,7 @@ func (p *search) count() {
 	for i := range p.res.Messages {
 		m := &p.res.Messages[i]
 		messages[m.Handle.Retry]++
-		bytes[m.Handle.Retry] += int64(len(m.Record))
+		bytes[m.Handle.Retry] += int64(m.View.Size)
 	}
 
 	for retry := range uint8(len(messages)) {
@@ -279,7 +281,7 @@ func (p *search) collect() *wire.Error {
 		if err := p.repeatAttempt(); err != nil {
 			return err
 		}
-		mustWait := p.needs > 0 || p.unread.onDisk
+		mustWait := p.needs > 0 || p.needsRoom > 0 || p.unread.onDisk
 		if p.found || len(p.w.entries) > 0 || mustWait {
 			return nil
 		}

@@ -23,7 +23,10 @@ type subscription struct {
 	waits     waitList
 	chargedTo atomic.Value // see account; written under mu
 
-	// mu guards the fields below, and the queues and deliveries. It is held from reading a message
+	// loopMu is held, before mu, by the event loop that has or tries to get mu; see lockFor.
+	loopMu sync.Mutex
+
+	// mu guards the fields below, and the queues and deliveries. It is held from choosing a message
 	// until its delivery is logged and applied. So no two pops take the same message, and the log
 	// has the entries in the order in which they took effect.
 	mu sync.Mutex
@@ -94,25 +97,34 @@ func (s *Service) lockFor(key subKey, mode store.ReadMode) (*subscription, *wire
 	if sub == nil {
 		return nil, nil
 	}
-	// An event loop must not wait for the lock, whose holder may be waiting for the disk.
+	// An event loop must not wait for mu, whose holder may be a worker that waits for the disk. It
+	// does wait for another loop, which is done within microseconds. Passing the request to a worker
+	// would take longer, and that worker would then keep further loops from getting mu.
+	sub.loopMu.Lock()
 	if !sub.mu.TryLock() {
+		sub.loopMu.Unlock()
 		return nil, ErrWouldBlock
 	}
+	sub.onLoop = true
+
 	// Leave the rare and slow cases to a worker. For example, the next commit of an unlogged
 	// subscription logs its whole state, which can be large. And the first pop of a provisional
 	// subscription must decide where the group starts without releasing the lock, so it must not
 	// give up halfway with ErrWouldBlock.
 	if sub.dropped || sub.unlogged || sub.provisional || sub.topicRef == nil || !isPlain(sub.topicRef) {
-		sub.mu.Unlock()
+		sub.unlock()
 		return nil, ErrWouldBlock
 	}
-	sub.onLoop = true
 	return sub, nil
 }
 
 func (sub *subscription) unlock() {
+	wasOnLoop := sub.onLoop
 	sub.onLoop = false
 	sub.mu.Unlock()
+	if wasOnLoop {
+		sub.loopMu.Unlock()
+	}
 }
 
 func (s *Service) newSubscription(key subKey) *subscription {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -29,6 +30,11 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	r := p.r
 	fresh := earlier == nil
 	m, got := p.read(q.source, offset, u, earlier)
+	// The body of a new message is loaded after the lock is released; see loadBodies. A repeated
+	// message may be one whose body could not be loaded then, and now needs a verdict.
+	if got == taken && !fresh {
+		got = p.load(m)
+	}
 	if got != taken {
 		return got, nil
 	}
@@ -36,10 +42,15 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 
 	// The client chooses the filter, and a costly one must not keep the lock for longer.
 	if fresh && r.Filter != nil {
-		p.work -= r.Filter.Cost(len(m.View.Properties)) / recordUnitBytes
+		cost := r.Filter.Cost(len(m.View.Properties))
+		p.work -= cost / recordUnitBytes
+		p.filterCost += cost
 	}
 
 	switch {
+	case p.mode == store.NonBlocking && p.filterCost > filter.LoopCostMax:
+		p.res.dropLast()
+		return p.leave(store.ErrWouldBlock), nil
 	case fresh && !p.sub.selects(r, q.retry, &m.View): // a repeated message was selected before
 		p.res.dropLast()
 		return skipped, nil
@@ -50,6 +61,9 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 		if p.mode == store.NonBlocking { // the dead letter topic may have to be created
 			p.res.dropLast()
 			return p.leave(store.ErrWouldBlock), nil
+		}
+		if got := p.load(m); got != taken {
+			return got, nil
 		}
 		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
 		size := len(m.Record)
@@ -132,22 +146,17 @@ func (s *Service) belongsTo(key subKey, retry uint8, v *message.View) bool {
 		s.o.Groups.Find(strings.TrimPrefix(string(v.Topic), wire.RetryPrefix)) == nil
 }
 
-// read appends a record to the result, within the limits on the result's size. earlier is the
-// message's existing delivery if it is being repeated, and otherwise nil.
+// read appends a message to the result, within the limits on the result's size. Its body may have
+// yet to be loaded. earlier is the message's existing delivery if it is being repeated, and
+// otherwise nil.
 func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.Unit, earlier *delivery) (*Message, outcome) {
 	res := p.res
 	if earlier.isCopied() {
 		source, offset = p.sub.placeOf(earlier)
 	}
 
-	// Resolving the unit of a batch may read the queue's file, and a large record takes long to
-	// copy.
-	if p.mode == store.NonBlocking && (u.IsInner() || int(u.Size) > resultBytesMax) {
-		return nil, p.leave(store.ErrWouldBlock)
-	}
-
 	// The size is needed before the read, to reserve memory for it.
-	u, err := p.reader.Resolve(source, offset, u)
+	u, err := res.views.Resolve(source, offset, u)
 	if err != nil && !isMissing(err) {
 		return nil, p.leave(err)
 	}
@@ -155,54 +164,98 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		return nil, missing
 	}
 
-	// The size is clamped because a corrupt unit can claim any size. The first message of a result
-	// is exempt from resultBytesMax, or a large message could never be popped.
-	size := min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())
-	p.full = len(res.Messages) > 0 && int64(res.bytes)+size > int64(min(resultBytesMax, cmp.Or(p.r.QuotaBytes, resultBytesMax)))
-	if p.full {
+	size := int(min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())) // a corrupt unit can claim any size
+	if p.full = !p.fits(size); p.full {
 		return nil, left
 	}
 
-	// If other pops hold all the memory, this one returns what it has, or waits for room.
-	p.full = !res.budget.take(res.account, copies*size)
-	if p.full {
-		p.needs = copies * size
-		return nil, left
-	}
-
-	dst := res.bufferFor(size)
-	p.work -= recordUnits + int(size/recordUnitBytes)
 	res.Messages = append(res.Messages, Message{})
 	m := &res.Messages[len(res.Messages)-1]
-	start := len(*dst)
-	buf, err := p.readRecord(source, *dst, offset, u, &m.View)
+	err = res.views.Message(source, offset, u, &m.Viewed)
 	if err == nil && earlier.isCopied() {
-		buf, err = p.sub.unwrap(buf[:start], earlier, &m.View)
-	}
-	if err != nil {
-		res.Messages = res.Messages[:len(res.Messages)-1]
-		res.budget.release(res.account, copies*size)
-		if isMissing(err) {
-			return nil, missing
+		if err = m.Load(); err == nil {
+			m.Record, err = p.sub.unwrap(earlier, &m.View)
 		}
-		return nil, p.leave(err)
 	}
-
-	*dst = buf
-	m.Record = slices.Clip(buf[start:]) // an append to it must not overwrite the next record
-	res.bytes += len(m.Record)
-	res.reserved += copies * int64(len(m.Record))
-	if spare := size - int64(len(m.Record)); spare > 0 { // size was only an upper bound
-		res.budget.release(res.account, copies*spare)
+	p.work -= recordUnits
+	if p.mode == store.Blocking {
+		p.work -= len(m.Record) / recordUnitBytes
+	}
+	m.size = size
+	res.bytes += size
+	if err != nil {
+		return nil, p.dropUnreadable(err)
 	}
 	return m, taken
 }
 
-func (p *search) readRecord(q *store.Queue, dst []byte, offset message.QueueOffset, u store.Unit, v *message.View) ([]byte, error) {
-	if p.mode == store.NonBlocking {
-		return q.ReadHotRecord(dst, offset, u, v)
+// fits reports whether the result can take a record of that size, and if so reserves its memory.
+func (p *search) fits(size int) bool {
+	res := p.res
+	switch total := res.bytes + size; {
+	case len(res.Messages) > 0 && total > min(resultBytesMax, cmp.Or(p.r.QuotaBytes, resultBytesMax)):
+		// The first message is exempt from these limits, or a large message could never be popped.
+	case p.r.RoomBytes > 0 && total > p.r.RoomBytes:
+		p.needsRoom = size
+	case !res.reserve(size):
+		// Other pops hold all the memory, so this pop returns what it has, or waits for memory.
+		p.needs = copies * int64(size)
+	default:
+		return true
 	}
-	return p.reader.Read(q, dst, offset, u, v)
+	return false
+}
+
+// load reads the body of m, the last message of the result, or takes m out of the result.
+func (p *search) load(m *Message) outcome {
+	if err := m.Load(); err != nil {
+		return p.dropUnreadable(err)
+	}
+	return taken
+}
+
+func (p *search) dropUnreadable(cause error) outcome {
+	p.res.dropLast()
+	if isMissing(cause) {
+		return missing
+	}
+	return p.leave(cause)
+}
+
+// loadBodies completes the messages that a search has chosen and logged. It runs without the
+// subscription's lock, so that reading and checking large bodies delays no other pop or ack.
+//
+// A message whose body cannot be read is given back. Its retry reads it again, and reports it as
+// lost if it is corrupt. An ordered pop also gives back the later messages, which must not overtake
+// it. The error is for a pop that has no message left.
+func (s *Service) loadBodies(p *Poll) (rejection *wire.Error) {
+	res := &p.Result
+	var unsent []Handle
+	loaded := 0
+	for i := range res.Messages {
+		m := &res.Messages[i]
+		if p.Ordered && len(unsent) > 0 {
+			unsent = append(unsent, m.Handle)
+		} else if err := m.Load(); err == nil {
+			res.Messages[loaded] = *m
+			loaded++
+		} else {
+			unsent = append(unsent, m.Handle)
+			if !isMissing(err) {
+				rejection = readFailed(err)
+			}
+		}
+	}
+	if len(unsent) == 0 {
+		return nil
+	}
+	s.GiveBack(p.Group, p.Topic, unsent, Unsent)
+	res.Messages = slices.Delete(res.Messages, loaded, len(res.Messages))
+	if loaded > 0 {
+		return nil
+	}
+	res.Release()
+	return rejection
 }
 
 // leave notes why a message cannot be read now.
@@ -218,18 +271,11 @@ const copies = 2
 // dropLast undoes a read.
 func (res *Result) dropLast() {
 	last := len(res.Messages) - 1
-	size := len(res.Messages[last].Record)
-	for _, buf := range slices.Backward(res.buffers) {
-		if len(*buf) > 0 { // a failed or undone read may have left later buffers empty
-			*buf = (*buf)[:len(*buf)-size]
-			break
-		}
-	}
-	res.Messages[last] = Message{}
-	res.Messages = res.Messages[:last]
+	size := res.Messages[last].size
+	res.Messages = slices.Delete(res.Messages, last, last+1)
+	res.views.Unread()
 	res.bytes -= size
-	res.reserved -= copies * int64(size)
-	res.budget.release(res.account, copies*int64(size))
+	res.unreserve(copies * int64(size))
 }
 
 // isMissing reports whether a message is deleted or corrupt, so that reading it again cannot help.

@@ -127,8 +127,7 @@ func (s *Service) checkRequest(
 	record.QueueID = id
 	record.StoreTimestamp = h.StoreTimestamp
 	record.StoreHost = h.StoreHost
-	body := make([]byte, record.Size())
-	record.EncodeTo(body)
+	body := record.Encode()
 
 	uniqKey := string(h.props.Get(message.PropertyUniqKey))
 	half := string(halfTopic)

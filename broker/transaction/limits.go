@@ -101,6 +101,3 @@ var (
 	// See carryShare.
 	carryDistanceMin = shrink.Limit("transaction.carryDistanceMin", 256<<20, 8192)
 )
-
-// scratchBytesMax is the largest buffer that an event loop keeps between two commits.
-const scratchBytesMax = 64 << 10

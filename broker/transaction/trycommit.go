@@ -11,7 +11,8 @@ import (
 
 // Scratch holds the buffers of TryCommit, for one event loop. The zero value is ready for use.
 type Scratch struct {
-	record []byte
+	views  store.Views
+	viewed store.Viewed
 	half   half
 	batch  [1]store.Message
 }
@@ -23,7 +24,7 @@ type Scratch struct {
 //
 // hot: 0 allocs, apart from the growth of the ledger and of the buffers.
 func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func(topic []byte) bool, w *Scratch) bool {
-	defer w.shrink()
+	defer w.views.Release()
 	if h.CommitOrRollback != message.SysFlagTransactionCommit || s.recovering.Load() || !s.readHotHalf(h, w) {
 		return false
 	}
@@ -65,13 +66,6 @@ func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func
 	return s.decideLocked(m, id, true, false, appendFromLoop).Code == wire.ResponseSuccess
 }
 
-// shrink lets go of a large message, which no budget counts.
-func (w *Scratch) shrink() {
-	if cap(w.record) > scratchBytesMax {
-		*w = Scratch{}
-	}
-}
-
 // readHotHalf reads the half message at both offsets of h, if its unit and record are in memory.
 func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, w *Scratch) bool {
 	halves := s.store.LookupQueue(halfTopic, 0)
@@ -84,11 +78,10 @@ func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, w *Scratch) b
 	if n == 0 || units[0].Hidden() || int64(units[0].Phy) != h.CommitLogOffset {
 		return false
 	}
-	record, err := halves.ReadHotRecord(w.record[:0], offset, units[0], &w.half.View)
-	if err != nil {
+	if w.views.Message(halves, offset, units[0], &w.viewed) != nil {
 		return false
 	}
-	w.record = record
+	w.half.View = w.viewed.View
 	w.half.props.Parse(w.half.Properties)
 	return true
 }

@@ -18,7 +18,7 @@ const (
 	classMinBits = 10
 	classMaxBits = 24
 	classes      = classMaxBits - classMinBits + 1
-	smallClasses       = 20 - classMinBits
+	smallClasses = 20 - classMinBits
 )
 
 // pools is global because buffers move between workers, loops and servers. Each size class has its

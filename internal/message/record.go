@@ -159,3 +159,10 @@ func (v *View) SetQueueOffset(record []byte, offset QueueOffset) {
 		putPropertyCRC(record[:v.Size])
 	}
 }
+
+// Encode returns the record in a new buffer; see EncodeTo.
+func (r *Record) Encode() []byte {
+	encoded := make([]byte, r.Size())
+	r.EncodeTo(encoded)
+	return encoded
+}

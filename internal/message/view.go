@@ -136,6 +136,18 @@ func (v *View) Record() Record {
 		ReconsumeTimes: v.ReconsumeTimes, BornTimestamp: v.BornTimestamp, BornHost: v.BornHost}
 }
 
+// StoredRecord is Record with the offsets, the store time and the store host, for a changed copy
+// that is sent to a client in place of the stored record.
+func (v *View) StoredRecord() Record {
+	record := v.Record()
+	record.QueueOffset = v.QueueOffset
+	record.PhyOffset = v.PhyOffset
+	record.StoreTimestamp = v.StoreTimestamp
+	record.StoreHost = v.StoreHost
+	record.PreparedTransactionOffset = v.PreparedTransactionOffset
+	return record
+}
+
 // TagsCode returns the hash of the TAGS property, TagsCodeFiller or TagsCodeAny.
 //
 // hot: 0 allocs.

@@ -179,6 +179,10 @@
 // goes to a second client within its period, and a planned handover keeps all committed offsets. A
 // node that has heard no other for the heartbeat timeout accepts no change, whatever its role.
 //
+// The views of messages are checked too; see store.Views. A store that closes with a pinned file
+// logs a bug, which fails the run. And "make simulate" builds with the tag invariants, with which
+// a view is overwritten at its release. A client that gets such bytes finds its message changed.
+//
 // A line in peregrine.losses fails "peregrine health". So no node may have such a line, unless the
 // run has filled a disk or has removed the files of the timers; see losses_test.go.
 //

@@ -311,7 +311,7 @@ func (s *simulation) finish() {
 	}
 	s.countMeetings()
 	s.clients.Close()
-	time.Sleep(time.Hour) // for the timers that unmap deleted files
+	time.Sleep(time.Hour) // for the timers that are still pending
 }
 
 func (s *simulation) wasOn(name string) bool {

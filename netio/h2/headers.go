@@ -206,7 +206,7 @@ func (s *Stream) refuse(r *request, status, text string) {
 	}
 	c.endHeaders(start)
 	if r.method != "HEAD" {
-		s.write([]byte(text), nil, len(text))
+		s.write(nil, []byte(text), nil)
 	}
 	s.endOutput()
 }

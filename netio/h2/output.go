@@ -12,7 +12,13 @@ import (
 // before Send returns.
 //
 // hot: 0 allocs.
-func (s *Stream) Send(msg []byte) {
+func (s *Stream) Send(msg []byte) { s.SendWithBody(msg, nil) }
+
+// SendWithBody is Send for a message that consists of head and then body. Within netio.Conn.Borrow,
+// body must stay valid until EndBorrow, and is copied only if the client has no room for it.
+//
+// hot: 0 allocs.
+func (s *Stream) SendWithBody(head, body []byte) {
 	if s.IsDone() {
 		s.undelivered = !s.closed || s.undelivered
 		return
@@ -28,15 +34,15 @@ func (s *Stream) Send(msg []byte) {
 		s.releaseGrant()
 	}
 	var prefix [prefixBytes]byte
-	binary.BigEndian.PutUint32(prefix[1:], uint32(len(msg)))
+	binary.BigEndian.PutUint32(prefix[1:], uint32(len(head)+len(body)))
 	c.earn(earnedPerMessage)
-	s.write(prefix[:], [][]byte{msg}, prefixBytes+len(msg))
+	s.write(prefix[:], head, body)
 }
 
-// write sends part and then parts, which together have size bytes, as far as there is room, and
-// queues the rest.
-func (s *Stream) write(part []byte, parts [][]byte, size int) {
+// write sends prefix, head and body as far as there is room, and queues the rest.
+func (s *Stream) write(prefix, head, body []byte) {
 	c := s.conn
+	size := len(prefix) + len(head) + len(body)
 	// Set before writing, because a failed write calls Handler.Closed, which reads it.
 	s.undelivered = true
 	// Nothing may overtake the output that is queued already.
@@ -47,24 +53,25 @@ func (s *Stream) write(part []byte, parts [][]byte, size int) {
 		}
 		size -= n
 		s.beginData(n)
-		for n > len(part) {
-			c.net.Out = append(c.net.Out, part...)
-			n -= len(part)
-			part, parts = parts[0], parts[1:]
-		}
-		c.net.Out = append(c.net.Out, part[:n]...)
-		part = part[n:]
+		prefix, n = c.copyUpTo(prefix, n)
+		head, n = c.copyUpTo(head, n)
+		c.net.AppendBody(body[:n])
+		body = body[n:]
 		c.net.FlushIfFull()
 	}
 	if size > 0 {
-		s.enqueue(part, size)
-		for _, next := range parts {
-			size -= len(part)
-			part = next
-			s.enqueue(part, size)
-		}
+		s.enqueue(prefix, size)
+		s.enqueue(head, len(head)+len(body))
+		s.enqueue(body, len(body))
 	}
 	s.undelivered = c.net.Closed()
+}
+
+// copyUpTo copies up to n bytes of part to the output, and returns what is left of part and of n.
+func (c *Conn) copyUpTo(part []byte, n int) (rest []byte, left int) {
+	copied := min(n, len(part))
+	c.net.Out = append(c.net.Out, part[:copied]...)
+	return part[copied:], n - copied
 }
 
 // sendWindow is negative if the client has reduced its setting below what was already sent.

@@ -78,6 +78,9 @@ type CommitLog struct {
 	// residentFrom is the oldest position that this run has read or written: older pages may not be
 	// in memory.
 	residentFrom message.PhyOffset
+	// validateBelow is the offset below which records may have come from the disk; see
+	// NeedsValidation.
+	validateBelow atomic.Int64
 
 	syncMu    sync.Mutex // serializes Sync
 	syncedDir atomic.Int64
@@ -89,8 +92,8 @@ type CommitLog struct {
 	dispatchErr error // queues cannot be written
 	noSpace     error // the allocator's last error
 
-	tableMu sync.Mutex    // guards orphans and updates of files; leaf
-	orphans []retiredView // mappings of deleted files, for the ticker
+	tableMu sync.Mutex    // guards retired and updates of files; leaf
+	retired []*mappedView // the mappings of cold and deleted files that are still pinned
 
 	// removing is a leaf lock, held while a file of a split log is removed. Unlike a mutex, a
 	// channel lets the virtual time of tests pass while its holder waits for a slow disk.
@@ -101,7 +104,6 @@ type CommitLog struct {
 	prefault *prefaulter
 	prewrite *prewriter // nil if disabled
 	fdCache  *base.FileCache
-	retired  []retiredView // owned by the caller of Tick
 
 	pacer *base.Pacer
 	// prefetches has the reads that are in flight or wait for the Pacer. It maps a Range to a
@@ -288,39 +290,11 @@ func (l *CommitLog) publishGate() {
 	l.gate.Store(&err)
 }
 
-// retiredView is a mapping that left the hot window and waits for its last readers.
-type retiredView struct {
-	view  *mappedView
-	f     *mappedFile
-	ticks int
-}
-
-// moveHotWindow retires the mappings that left the hot window and closes those whose grace period
-// is over, returning their number. The oldest expiring files are retired early, because a mapped
-// file's blocks cannot be freed.
-func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
-	l.adoptOrphans()
+// moveHotWindow retires the mappings that have left the hot window.
+func (l *CommitLog) moveHotWindow(hotBytes int64) {
 	wrote := l.Wrote()
 	table := l.files.Load()
 	hot := max(int64(wrote)-hotBytes, int64(l.residentFrom))
-	// The grace period is counted in ticks and not in wall time. If the process was suspended, so
-	// were the readers that still hold slices of the mapping.
-	kept := l.retired[:0]
-	for _, r := range l.retired {
-		r.ticks++
-		if r.ticks < UnmapGraceTicks {
-			kept = append(kept, r)
-			continue
-		}
-		if err := r.view.close(); err != nil {
-			l.logger.Warn("commitlog unmap failed", "file", r.view.file.Name(), "err", err)
-		}
-		r.f.mapped.Store(false)
-		closed++
-	}
-	clear(l.retired[len(kept):])
-	l.retired = kept
-
 	from := max(message.PhyOffset(l.mappedFrom.Load()), l.MinPhy())
 	newest := table.last()
 	// Only half of the allowed mappings are for the hot window. The other half is for retired
@@ -328,19 +302,15 @@ func (l *CommitLog) moveHotWindow(hotBytes int64, expiring int) (closed int) {
 	mappedMax := int64(budget.Files().MappedLog / 2)
 	for f := table.at(from); f != nil; f = table.at(f.end()) {
 		tooMany := newest != nil && int64(newest.start-f.start)/table.size >= mappedMax
-		soonGone := int64(f.start-table.files[0].start)/table.size < int64(expiring) && f.end() < wrote
-		staysHot := f.end() > message.PhyOffset(hot) && !tooMany && !soonGone
+		staysHot := f.end() > message.PhyOffset(hot) && !tooMany
 		if staysHot || f.end() > l.Flushed() {
 			break
 		}
 		from = f.end()
 		l.mappedFrom.Store(int64(from)) // before the view is removed
-		if v := f.view.Swap(nil); v != nil {
-			l.retired = append(l.retired, retiredView{view: v, f: f})
-		}
+		l.retire(f)
 	}
 	l.hotFrom.Store(max(hot, int64(from)))
-	return closed
 }
 
 // LastStoreTime returns the store time of the newest record, or 0.
@@ -376,30 +346,29 @@ func (l *CommitLog) Segments() format.Segments {
 }
 
 // Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the
-// hot window (see HotWindow) and expiring the number of oldest files that retention may delete
-// soon. It returns the number of mappings it closed.
-func (l *CommitLog) Tick(hotBytes int64, expiring int) (closed int) {
+// hot window (see HotWindow). It returns the number of mappings it closed.
+func (l *CommitLog) Tick(hotBytes int64) (closed int) {
 	if l.noSpaceCause() != nil {
 		l.alloc.wake()
 	}
 	l.recentFrom.Store(int64(l.tickedAt))
 	l.tickedAt = l.Wrote()
-	closed = l.moveHotWindow(hotBytes, expiring)
+	l.moveHotWindow(hotBytes)
 	l.probeHealth()
 	l.prewrite.wake()
-	return closed
+	return l.closeUnpinned()
 }
 
 // Close releases all mappings and their descriptors. It writes nothing. The log must not be
 // running.
 func (l *CommitLog) Close() {
-	l.adoptOrphans()
-	for _, r := range l.retired {
-		_ = r.view.close()
-	}
 	for _, f := range l.files.Load().files {
-		if v := f.view.Swap(nil); v != nil {
-			_ = v.close()
-		}
+		l.retire(f)
+	}
+	l.closeUnpinned()
+	// Leave a pinned file mapped. Its reader would otherwise crash the process.
+	for _, v := range l.retired {
+		l.logger.Error("BUG: a commitlog file is still pinned after the store has closed", "file", v.of.path, "pins", v.pins.Load(),
+			"hint", "a request has not released its messages, and no data is affected; please report this")
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"peregrine/store/storetest"
 )
 
-// Files that leave the hot window are unmapped after a grace period and then read with pread.
+// Files that leave the hot window are unmapped once no reader pins them, and then read with pread.
 // Unsynced files stay mapped.
 func TestHotWindowMovesOn(t *testing.T) {
 	fsys := faultfs.New()
@@ -23,32 +23,32 @@ func TestHotWindowMovesOn(t *testing.T) {
 		sent = append(sent, appendBody(t, l, q, strings.Repeat("x", 1000)))
 	}
 	const hot = 3 * storetest.SegmentBytes
-	l.Tick(hot, 0)
-	if l.Slice(0, 10) == nil || l.files.Load().files[0].view.Load() == nil {
+	var pins Pins
+	defer pins.Release()
+	l.Tick(hot)
+	if l.Slice(&pins, 0, 10) == nil || l.files.Load().files[0].view.Load() == nil {
 		t.Fatal("a file that is not synced was unmapped")
 	}
 	if _, err := l.Sync(l.Wrote()); err != nil {
 		t.Fatal(err)
 	}
-	old := l.Slice(100, 50)
+	old := l.Slice(&pins, 100, 50)
 	copied := string(old)
-	for tick := range UnmapGraceTicks + 1 {
-		l.Tick(hot, 0)
-		if l.IsHot(0) || l.Slice(0, 10) != nil {
-			t.Fatal("an old offset is reported as hot")
-		}
-		if string(old) != copied { // would be SIGSEGV on a real file
-			t.Fatalf("a slice lost its bytes after %d ticks", tick)
-		}
-		if tick == UnmapGraceTicks-1 {
-			break // from here on it must not be touched
-		}
+	for range 100 {
+		l.Tick(hot)
 	}
-	l.Tick(hot, 0)
+	if l.IsHot(0) || l.Slice(new(Pins), 0, 10) != nil {
+		t.Fatal("an old offset is reported as hot")
+	}
+	if n := len(l.retired); n != 1 || string(old) != copied { // would be SIGSEGV on a real file
+		t.Fatalf("%d old files are mapped, want only the pinned file, with its bytes", n)
+	}
+	pins.Release()
+	l.Tick(hot)
 	if n := len(l.retired); n != 0 {
 		t.Errorf("%d files still wait to be unmapped", n)
 	}
-	if !l.IsHot(l.Wrote()-hot/2) || l.Slice(l.Wrote()-hot/2, 10) == nil {
+	if !l.IsHot(l.Wrote()-hot/2) || l.Slice(&pins, l.Wrote()-hot/2, 10) == nil {
 		t.Error("a new position is not hot")
 	}
 	for _, phy := range sent {
@@ -56,7 +56,7 @@ func TestHotWindowMovesOn(t *testing.T) {
 			t.Fatalf("record at %d: %v", phy, err)
 		}
 	}
-	if got := l.Slice(l.Wrote()-10, 10); got == nil {
+	if got := l.Slice(&pins, l.Wrote()-10, 10); got == nil {
 		t.Error("the newest bytes are not mapped")
 	}
 }

@@ -53,11 +53,8 @@ func (l *CommitLog) DeleteOldest(gone bool) (*DeletedFile, error) {
 		l.logger.Warn("commitlog directory sync failed after deletion", "err", err)
 	}
 	l.fdCache.Drop(base.FileKey{Start: int64(f.start)})
-	if v := f.view.Swap(nil); v != nil {
-		l.tableMu.Lock()
-		l.orphans = append(l.orphans, retiredView{view: v, f: f})
-		l.tableMu.Unlock()
-	}
+	l.retire(f)
+	l.closeUnpinned()
 	if gone {
 		return nil, nil
 	}
@@ -116,15 +113,6 @@ func (l *CommitLog) restoreOldest(f *mappedFile) {
 	defer l.tableMu.Unlock()
 	t := l.files.Load()
 	l.files.Store(&fileTable{size: t.size, files: append([]*mappedFile{f}, t.files...)})
-}
-
-// adoptOrphans takes over the mappings of deleted files, to be closed like those that left the hot
-// window.
-func (l *CommitLog) adoptOrphans() {
-	l.tableMu.Lock()
-	defer l.tableMu.Unlock()
-	l.retired = append(l.retired, l.orphans...)
-	l.orphans = nil
 }
 
 // isDeleted reports whether the bytes at phy were deleted by retention.

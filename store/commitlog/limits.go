@@ -47,9 +47,6 @@ const (
 	pwriteBufferBytes = 4 << 20
 	// probeBytes is the size of the health probe, large enough to need block allocation.
 	probeBytes = 64 << 10
-	// UnmapGraceTicks is how long a file stays mapped after leaving the hot window. Slices are not
-	// pinned, so they must only be held for one event loop iteration.
-	UnmapGraceTicks = 60
 	// hotMemoryPercent is the size of the hot window as a share of available memory.
 	hotMemoryPercent = 40
 	// assumeResidentBytes bounds the recent end of the log, which is read without a mincore check.

@@ -22,7 +22,7 @@ type mappedFile struct {
 	// disk, writing to a mapped page without a block raises SIGBUS.
 	allocated atomic.Int64
 
-	// view is the mapping, or nil. Its slices stay valid for UnmapGraceTicks after it is retired.
+	// view is the mapping, or nil. A reader of its bytes must pin it; see Pins.
 	view atomic.Pointer[mappedView]
 	// mapped stays true until the retired mapping is closed. The file must not shrink before then.
 	mapped atomic.Bool
@@ -33,6 +33,10 @@ type mappedView struct {
 	file    sysio.File
 	mapping sysio.Mapping
 	data    []byte // cached because mapping.Bytes takes a lock
+	of      *mappedFile
+
+	_    cacheLinePad // each read writes pins, and only reads the fields above
+	pins atomic.Int64 // the number of readers; negative once the mapping is being closed
 }
 
 func (f *mappedFile) end() message.PhyOffset { return f.start + message.PhyOffset(f.size) }
@@ -60,7 +64,7 @@ func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
 		_ = m.BoundReadAhead(0, f.size)
 	}
 	f.mapped.Store(true)
-	f.view.Store(&mappedView{file: file, mapping: m, data: m.Bytes()})
+	f.view.Store(&mappedView{file: file, mapping: m, data: m.Bytes(), of: f})
 	return nil
 }
 

@@ -12,27 +12,6 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Slice returns the n bytes at phy from the mapping, or nil if they are unmapped, unwritten or span
-// files. The result is read-only and must not outlive the current event loop iteration; see
-// UnmapGraceTicks. Check IsHot first to avoid blocking on a page fault.
-//
-// hot: 0 allocs, no locks
-func (l *CommitLog) Slice(phy message.PhyOffset, n int) []byte {
-	if n < 0 || phy+message.PhyOffset(n) > l.Wrote() {
-		return nil
-	}
-	f := l.files.Load().at(phy)
-	if f == nil || int64(phy-f.start)+int64(n) > f.size {
-		return nil
-	}
-	v := f.view.Load()
-	if v == nil {
-		return nil
-	}
-	at := int64(phy - f.start)
-	return v.data[at : at+int64(n) : at+int64(n)]
-}
-
 // IsHot reports whether phy is probably in memory: it was written or scanned in this run and lies
 // in the hot window, which Tick updates.
 //

@@ -59,7 +59,8 @@ func (l *CommitLog) Validate(b []byte, v *message.View, phy message.PhyOffset) e
 // slightly.
 func (l *CommitLog) ReadAtMost(dst []byte, phy message.PhyOffset, n int) ([]byte, error) {
 	if l.IsHot(phy) && l.IsResident(phy, phy+message.PhyOffset(n)) {
-		if b := l.Slice(phy, n); b != nil {
+		if v, b := l.unpinnedSlice(phy, n); v != nil && v.pin() {
+			defer v.unpin()
 			return append(dst, b...), nil
 		}
 	}
@@ -71,15 +72,11 @@ func (l *CommitLog) ReadAtMost(dst []byte, phy message.PhyOffset, n int) ([]byte
 // StoreTimeOf returns the store time of the record that u points to, or false if it cannot be read.
 // prefix is scratch space of message.StoreTimePrefixBytes.
 func (l *CommitLog) StoreTimeOf(u *format.Unit, prefix []byte) (message.Millis, bool) {
-	n := min(int(u.Size), len(prefix))
-	if b := l.Slice(u.Phy, n); b != nil {
-		return message.StoreTimeOf(b)
-	}
-	n, err := l.ReadAt(prefix[:n], u.Phy)
+	b, err := l.ReadAtMost(prefix[:0], u.Phy, min(int(u.Size), len(prefix)))
 	if err != nil {
 		return 0, false
 	}
-	return message.StoreTimeOf(prefix[:n])
+	return message.StoreTimeOf(b)
 }
 
 // OldestStoreTime returns the store time of the first record, or -1. It may wait for the disk.

@@ -179,6 +179,7 @@ func (l *CommitLog) Resume(p ResumePoint) {
 	l.flushedTime.Store(int64(p.FlushedStoreTime))
 	l.wrote.Store(int64(end))
 	l.flushed.Store(int64(p.Flushed))
+	l.validateBelow.Store(int64(end))
 	l.residentFrom = min(p.ResidentFrom, end)
 	l.mappedFrom.Store(int64(l.MinPhy()))
 	if f := l.cur; f != nil {

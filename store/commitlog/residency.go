@@ -60,7 +60,21 @@ func (t *residency) covers(r Range, askKernel func(Range) bool) bool {
 func (l *CommitLog) IsResident(from, to message.PhyOffset) bool {
 	trusted := max(l.Wrote()-assumeResidentBytes, message.PhyOffset(l.recentFrom.Load()))
 	to = min(to, trusted)
-	return from >= to || l.residency.covers(Range{from, to}, l.askMappings)
+	if from >= to || l.residency.covers(Range{from, to}, l.askMappings) {
+		return true
+	}
+	// The range will now be read from the disk, and reading ahead may bring any later record too.
+	l.validateBelow.Store(max(int64(trusted), l.validateBelow.Load()))
+	return false
+}
+
+// NeedsValidation reports whether the hot record at phy may have come from the disk, and so must
+// pass Validate before it is delivered. That is so if an earlier run wrote it, or if the kernel has
+// since been seen to evict pages of the log. Any other record is what this process put in memory.
+//
+// hot: one atomic load
+func (l *CommitLog) NeedsValidation(phy message.PhyOffset) bool {
+	return int64(phy) < l.validateBelow.Load()
 }
 
 func (l *CommitLog) askMappings(r Range) bool {

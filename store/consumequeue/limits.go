@@ -73,3 +73,18 @@ const (
 
 // windowRecordsMax bounds the records of a window. The simulation lowers it.
 var windowRecordsMax = shrink.Limit("consumequeue.windowRecordsMax", 2048, 2)
+
+// The buffers of Views.
+const (
+	// viewBufferBytesMax is the largest pooled buffer, and viewBufferGrowthMax the largest buffer
+	// for several records.
+	viewBufferBytesMax, viewBufferGrowthMax = 16 << 20, 256 << 10
+	// recordHeadBytes covers the fields before a body, even with IPv6 addresses. recordTailBytes
+	// covers the topic and the properties of nearly every record.
+	recordHeadBytes, recordTailBytes = 128, 2 << 10
+)
+
+// wholeReadBytesMax is the largest record that Views.Message reads whole. Up to this size, one
+// system call and a CRC cost about as much as two system calls for its ends. The simulation lowers
+// it.
+var wholeReadBytesMax = shrink.Limit("consumequeue.wholeReadBytesMax", 8<<10, 2*recordHeadBytes)

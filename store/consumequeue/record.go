@@ -57,29 +57,6 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 	return b, err
 }
 
-// ReadHotRecord is ReadRecord for an event loop, and for a unit of a NonBlocking cursor. It fails
-// with ErrWouldBlock unless the record is in the page cache, valid and a single message.
-//
-// hot: 0 allocs if dst has room
-func (q *Queue) ReadHotRecord(dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
-	log := q.table.log
-	isInHotLog := u.Valid() && q.archiveOf(offset) == nil && log.IsHot(u.Phy)
-	if !isInHotLog || !log.IsResident(u.Phy, u.Phy+message.PhyOffset(u.Size)) {
-		return dst, ErrWouldBlock
-	}
-	b := append(dst, log.Slice(u.Phy, int(u.Size))...)
-	record := b[len(dst):]
-	if message.ParseView(record, v) != nil || log.Validate(record, v, u.Phy) != nil {
-		// The caller repeats the read with ReadRecord, which finds out what is wrong and reports
-		// it.
-		return dst, ErrWouldBlock
-	}
-	if v.Size != u.Size || v.IsBatch() || !q.owns(offset, v) {
-		return dst, ErrWouldBlock
-	}
-	return b, nil
-}
-
 func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Unit, v *message.View) ([]byte, error) {
 	t := q.table
 	if u.Valid() && u.Phy < t.log.MinPhy() {
@@ -92,7 +69,7 @@ func (q *Queue) readFromLog(dst []byte, offset message.QueueOffset, u format.Uni
 	if end := t.log.Confirmed(); !u.Valid() || u.Phy >= end || int64(u.Size) > min(int64(end-u.Phy), t.set.SegmentBytes) {
 		return dst, q.reportCorrupt(offset, u, errors.New("the ConsumeQueue entry is invalid or points outside the log"))
 	}
-	n := min(int(u.Size), commitlog.RecordFirstBytes)
+	n := min(int(u.Size), max(commitlog.RecordFirstBytes, cap(dst)-len(dst)))
 	b, err := t.log.ReadAtMost(dst, u.Phy, n)
 	isPartial := err == nil && n < int(u.Size)
 	if isPartial && format.HasPhyOffset(b[len(dst):], u.Phy) && binary.BigEndian.Uint32(b[len(dst):]) == uint32(u.Size) {

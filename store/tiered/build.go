@@ -13,6 +13,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/store/commitlog"
 	"peregrine/store/format"
 	"peregrine/store/index"
 )
@@ -42,7 +43,7 @@ type builder struct {
 type logWindow struct {
 	log    []byte // from the start of the round; part of buffer or of the log's mapping
 	buffer []byte
-	mapped bool // log is part of the mapping; see reopen
+	pins   commitlog.Pins // of the mapping, until the round is uploaded
 }
 
 // roundSources groups the records of the part of the log that is being uploaded by their queues.
@@ -86,6 +87,7 @@ type source struct {
 func (b *builder) build(r *round, end int64) error {
 	b.r = r
 	b.busy = true
+	defer b.pins.Release()
 	if err := b.scan(end); err != nil {
 		return err
 	}
@@ -129,27 +131,15 @@ func (b *builder) open(to int64) {
 
 	// The mapping saves a copy, but page faults on a cold file are slower than large reads.
 	if log.IsHot(from) && log.IsResident(from, message.PhyOffset(to)) {
-		b.log = log.Slice(from, int(to-b.r.From))
+		b.log = log.Slice(&b.pins, from, int(to-b.r.From))
 	}
-	b.mapped = b.log != nil
-	if !b.mapped {
+	if b.log == nil {
 		// Rounds vary in size, so the buffer gets room to spare.
 		if size := to - b.r.From; int64(cap(b.buffer)) < size {
 			b.buffer = make([]byte, 0, min(roundBytes(), 2*size))
 		}
 		b.log = b.buffer[:0]
 	}
-}
-
-// reopen makes b.log valid again, and must be called after anything that may have waited. b.log can
-// be a slice of the log's mapping, and the log may have unmapped the file meanwhile.
-func (b *builder) reopen() error {
-	if !b.mapped || b.s.Store.Slice(message.PhyOffset(b.r.From), len(b.log)) != nil {
-		return nil
-	}
-	to := b.r.From + int64(len(b.log))
-	b.open(to)
-	return b.read(to)
 }
 
 // read appends the log up to the offset to to b.log.
@@ -161,7 +151,6 @@ func (b *builder) read(to int64) error {
 	// If b.log is a slice of the log's mapping, it has no spare capacity. Grow then copies it to
 	// the heap, so the read below never writes into the mapping.
 	b.log = slices.Grow(b.log, n-at)[:n]
-	b.mapped = false
 	got, err := b.s.Store.ReadAt(b.log[at:], message.PhyOffset(b.r.From)+message.PhyOffset(at))
 	if err == nil && got < n-at {
 		err = fmt.Errorf("the commit log to be uploaded to tiered storage ends at offset %d instead of %d", b.r.From+int64(at+got), to)
@@ -236,19 +225,12 @@ func (b *builder) addToItsSource(at int, v *message.View, other *source) error {
 	src, isShifted := b.recent[v.QueueID], false
 	continuesRun := src != nil && src.next == v.QueueOffset && src.Topic == string(v.Topic)
 	if !continuesRun || !format.EntersQueue(v.SysFlag) {
-		// sourceOf may wait for the disk, and the log may unmap the file meanwhile. So reopen
-		// must follow.
+		claimed := v.QueueOffset
 		var err error
-		if src, err = b.sourceOf(v, other); err == nil {
-			err = b.reopen()
-		}
-		if err != nil {
+		if src, err = b.sourceOf(v, other); err != nil {
 			return err
 		}
-		offset := v.QueueOffset
-		_ = message.ParseView(b.log[at:], v) // reopen may have moved the bytes
-		isShifted = offset != v.QueueOffset
-		v.QueueOffset = offset
+		isShifted = v.QueueOffset != claimed // sourceOf corrects the offset of a shifted record
 	}
 	b.add(src, at, v)
 	b.records[len(b.records)-1].isShifted = isShifted
@@ -341,7 +323,6 @@ func (b *builder) fill(other *source, end, fileEnd int64, cause error) error {
 		// back.
 		filler := message.Filler{PhyOffset: message.PhyOffset(r.From), Size: int(size), StoreTime: b.s.storeTimeOf(r.Last.At)}
 		b.log = filler.Encode()
-		b.mapped = false
 		b.add(other, 0, &message.View{Size: int32(size)})
 	}
 	return nil
@@ -455,12 +436,6 @@ func (b *builder) writeClass(sources []*source) error {
 		for i := src.first; i != 0; b.blocks++ {
 			if len(b.object) >= objectBytes {
 				b.flush(hours)
-			}
-
-			// flush may have waited for an upload, and the log may have unmapped the file
-			// meanwhile.
-			if err := b.reopen(); err != nil {
-				return err
 			}
 			var made block
 			made, i = b.writeBlock(src, i)

@@ -65,10 +65,11 @@ type Conn struct {
 	closed  bool
 
 	// The connection's unfinished pulls and pops, oldest first. Each is in one of these lists.
-	readers  linked.List[*Request]
-	deferred linked.List[*Request] // the requests in the step AwaitsRoom
-	woken    linked.List[*Request] // the requests in the step awaitsTurn
-	held     budget.Holding        // memory of the pulls and pops that have waited
+	readers    linked.List[*Request]
+	deferred   linked.List[*Request] // the requests in the step AwaitsRoom
+	woken      linked.List[*Request] // the requests in the step awaitsTurn
+	hasDrained bool                  // the next turn resumes deferred
+	held       budget.Holding        // memory of the pulls and pops that have waited
 
 	waiting budget.Holding // memory of the requests that have a goroutine
 
@@ -130,7 +131,13 @@ func (c *Conn) EndPolls() {
 // Drained resumes whatever has waited for the client to read; see netio.MailDrained.
 func (c *Conn) Drained() {
 	c.resumeJobs()
-	c.resumeDeferred()
+	// Hundreds of connections can find room at the same time, each for large responses. So those
+	// are written in the turns of their connections.
+	if c.deferred.Len() > 0 {
+		c.hasDrained = true
+		c.Net.NoteBacklog()
+		c.Net.AwaitTurn()
+	}
 }
 
 // Close releases what c holds, because Net has closed or is no longer served here. See Moved.

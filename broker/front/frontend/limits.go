@@ -74,6 +74,12 @@ const (
 	// loop confirms that the client reads.
 	jobsPostedMax = 256 << 10
 
+	// unsentBytesMax is the size of the results of pulls and pops that a lane's workers have read and
+	// the loops have yet to write, at which those workers pause. Reading is faster than sending, so
+	// the results would otherwise pile up in memory. The limit is lower with a small outbound
+	// budget, which must have room for all these results; see netio.Conn.ResponseBytesMax.
+	unsentBytesMax = 8 << 20
+
 	// brokerWorkersAuto is the default number of workers in LaneBroker. One that creates a topic
 	// blocks on the disk, so there are more workers than a small machine has CPUs.
 	brokerWorkersAuto = 8
@@ -110,6 +116,10 @@ var (
 
 	// inlineRecordsMax is the most records of an iteration that its loop dispatches itself.
 	inlineRecordsMax = shrink.Limit("frontend.inlineRecordsMax", 64, 1)
+
+	// resultInTurnBytes is the size above which the result of a worker waits for the turn of its
+	// connection. The scheduler counts a connection as busy from this size on.
+	resultInTurnBytes = shrink.Limit("frontend.resultInTurnBytes", 16<<10, 256)
 
 	// batchAcksMax is how many POP acks of different requests share a log record.
 	batchAcksMax = shrink.Limit("frontend.batchAcksMax", 1024, 1)

@@ -38,7 +38,8 @@ type Pop struct {
 	conn      *Conn
 	consumer  Consumer
 	until     message.Millis // when its wait ends; 0 until it first waits
-	throttled bool           // a worker found the quota used up, and did not search
+	throttled bool           // the last attempt took nothing, for lack of quota or of room
+	needsRoom int            // the size of the message that did not fit the outbound budget
 }
 
 // Pop serves p. The strings of its Request may alias the input.
@@ -50,6 +51,7 @@ func (c *Conn) Pop(p *Pop, consumer Consumer) {
 	p.Account = p.Principal.UserAccount()
 	p.until = 0
 	p.throttled = false
+	p.needsRoom = 0
 	p.QuotaBytes = 0
 	p.Waker = &p.request
 	p.Group, p.Topic = p.service().Names(p.Group, p.Topic)
@@ -87,7 +89,7 @@ func (p *Pop) Cancel() { p.request.Cancel() }
 func (p *Pop) Try() Outcome {
 	if p.throttled {
 		p.throttled = false
-		// The previous attempt reserved a slot in Ready, and then did not search. Parked returns
+		// The previous attempt reserved a slot in Ready, and then took nothing. Parked returns
 		// that slot. Otherwise the next Ready would reserve a second slot, and one of the two would
 		// leak.
 		p.consumer.Parked()
@@ -103,6 +105,8 @@ func (p *Pop) Try() Outcome {
 		p.Count, p.QuotaBytes = meters.Clamp(p.Count)
 	}
 	switch {
+	case !p.conn.Net.Fits(p.needsRoom):
+		return p.inTime(Outcome{Next: AwaitsRoom})
 	case p.consumer.Ready():
 		// Make this iteration dispatch. Even a search that finds nothing may append a record with a
 		// new consumer offset.
@@ -133,11 +137,20 @@ func (p *Pop) Run(*Worker) Outcome {
 }
 
 func (p *Pop) search(mode store.ReadMode) Outcome {
+	p.RoomBytes = 0
+	if limit := p.conn.Net.ResponseBytesMax(); limit > 0 && !p.Probe {
+		p.RoomBytes = max(limit, p.needsRoom) // Try has admitted needsRoom
+	}
 	waits, err := p.service().Search(&p.Poll, mode)
 	if err == pop.ErrWouldBlock {
 		return Outcome{Next: NeedsWorker}
 	}
 	p.chargeQuota()
+	p.needsRoom = p.NeedsRoom()
+	if p.needsRoom > 0 && err == nil {
+		p.throttled = true
+		return Outcome{Next: Again}
+	}
 	if !waits {
 		return Outcome{Err: err}
 	}

@@ -67,6 +67,7 @@ type Stream interface {
 	Resume()
 	Charge(bytes int)
 	Send(message []byte)
+	SendWithBody(head, body []byte)
 	Finish(code h2.Code, text string)
 	IsBackedUp() bool
 	IsDone() bool

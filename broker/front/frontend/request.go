@@ -61,7 +61,7 @@ const (
 	AwaitsRoom    // the client reads; Until defaults to SlowReaderTimeout
 	AwaitsResume  // Request.Resume
 
-	awaitsTurn // it has been woken, and waits for its connection's turn on the loop
+	awaitsTurn // it has been woken or has a large result, and waits for its connection's turn
 )
 
 // Outcome is the result of an attempt. Each Step names the other fields that it uses.
@@ -102,7 +102,9 @@ type Request struct {
 	step      Step // Done while the loop makes an attempt
 	cancelled bool
 	waited    bool
+	hasResult bool // it is in awaitsTurn with the outcome of a worker
 	tierWaits uint8
+	unsentIn  Lane  // that has counted unsent
 	conn      *Conn // nil after the end
 	job       Job
 	reader    Reader                   // the same value as job if that is a Reader, or nil
@@ -110,6 +112,7 @@ type Request struct {
 	deadline  Deadline
 	charged   int64 // bytes charged to Conn.held
 	reserved  int   // bytes reserved for the response; see NeedsReader
+	unsent    int   // bytes of a large result; see Worker.postBack
 	waiter    quota.Waiter
 	queued    time.Time // when the request began to wait for a worker
 	outcome   Outcome   // the result of the last attempt
@@ -238,10 +241,33 @@ type returned Request
 func (t *returned) RunOnLoop() {
 	r := (*Request)(t)
 	c := r.conn
-	hasFreedRoom := r.step == NeedsReader && !c.Net.Closed()
+	if r.unsent == 0 || r.cancelled || c.closed {
+		r.followWorker()
+		return
+	}
+	// Write a large result in the connection's turn. All mail is handled before the next turn, so a
+	// small application would otherwise wait for the results of all consumers of a backlog.
+	r.hasResult = true
+	c.Net.BeginRequest()
+	c.Net.NoteBacklog()
+	r.awaitTurn()
+}
+
+// followWorker takes the step that follows an attempt of another goroutine.
+func (r *Request) followWorker() {
+	c := r.conn
+	if r.hasResult {
+		r.hasResult = false
+		c.Loop.Net.EndRequests(c.Net.Ref, 1)
+	}
+	if r.unsent > 0 {
+		c.Loop.server.pool.countSent(r)
+	}
+	hasFreedRoom := r.reserved > 0 && !c.Net.Closed()
 	if hasFreedRoom {
 		c.Net.Release(r.reserved)
 	}
+	r.reserved = 0
 	r.enter(Done)
 	r.follow(r.outcome)
 	if hasFreedRoom {
@@ -256,10 +282,10 @@ func (r *Request) read(bytes int) *wire.Error {
 		r.wait(Outcome{Next: AwaitsRoom})
 		return nil
 	}
-	r.reserved = bytes
 	if err := c.Loop.server.pool.submitRead(r); err != nil {
 		return err
 	}
+	r.reserved = bytes
 	c.Net.Reserve(bytes)
 	return nil
 }

@@ -88,18 +88,27 @@ func (w *woken) RunOnLoop() {
 		r.resumeWoken()
 		return
 	}
+	r.awaitTurn()
+}
+
+func (r *Request) awaitTurn() {
 	r.step = awaitsTurn
 	r.element.Remove()
-	c.woken.PushBack(&r.element)
-	c.Net.AwaitTurn()
+	r.conn.woken.PushBack(&r.element)
+	r.conn.Net.AwaitTurn()
 }
 
 func (r *Request) resumeWoken() {
+	if r.hasResult {
+		r.followWorker()
+		return
+	}
 	r.reader.Unpark()
 	r.resume()
 }
 
-// TakeTurn continues the woken requests for as long as the scheduler allows; see netio.MailTurn.
+// TakeTurn continues the woken requests for as long as the scheduler allows, and then those that
+// have waited for room; see netio.MailTurn.
 //
 // hot: 0 allocs.
 func (c *Conn) TakeTurn() {
@@ -110,6 +119,10 @@ func (c *Conn) TakeTurn() {
 			c.Net.AwaitTurn()
 			return
 		}
+	}
+	if c.hasDrained {
+		c.hasDrained = false
+		c.resumeDeferred()
 	}
 }
 

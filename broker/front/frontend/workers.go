@@ -76,6 +76,7 @@ type Worker struct {
 	State any
 
 	pool     *workerPool
+	lane     Lane
 	name     string // for Server.Stuck
 	activity activity
 	waited   stagetime.Stage // time that jobs spend in the queue
@@ -125,11 +126,13 @@ type workerPool struct {
 	memory    *budget.Pool
 	reads     *account.Slots // the memory of the cold reads that wait, by account
 	submitted atomic.Uint64
+	unsentMax int // see unsentBytesMax
 
 	mu    sync.Mutex // only the lock of the ledger is taken under it
 	lanes [laneCount]struct {
-		ready account.Queue[laneItem]
-		wake  sync.Cond
+		ready  account.Queue[laneItem]
+		wake   sync.Cond
+		unsent int // see unsentBytesMax
 	}
 	evicted []*Request // jobs evicted under mu; see unlockAndReject
 	stopped bool
@@ -137,6 +140,7 @@ type workerPool struct {
 
 func newWorkerPool(s *Server) *workerPool {
 	p := &workerPool{server: s, memory: s.Ledgers().Open(budget.Jobs), reads: account.NewSlots(s.Ledgers().SharesOf(coldReadBytesMax))}
+	p.unsentMax = int(min(unsentBytesMax, s.net.Loop(0).Limits().OutboundBytes/16))
 	for l := range p.lanes {
 		p.lanes[l].wake.L = &p.mu
 	}
@@ -170,7 +174,7 @@ func (p *workerPool) start() {
 	for l := range laneCount {
 		p.lanes[l].ready.Workers = workers[l]
 		for range workers[l] {
-			w := &Worker{pool: p, name: "a control worker"}
+			w := &Worker{pool: p, lane: l, name: "a control worker"}
 			switch l {
 			case LaneDisk:
 				w.name = "a disk worker"
@@ -481,7 +485,7 @@ func (p *workerPool) next(l Lane) (q *jobQueue, r *Request, owner account.ID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	ready := &p.lanes[l].ready
-	for !ready.IsReady() && !p.stopped {
+	for (!ready.IsReady() || p.lanes[l].unsent >= p.unsentMax) && !p.stopped {
 		p.lanes[l].wake.Wait()
 	}
 	if p.stopped {
@@ -521,7 +525,7 @@ func (p *workerPool) run(w *Worker, l Lane) {
 		switch {
 		case q == nil:
 			p.reads.Add(owner, -r.readCost())
-			r.postBack(r.run(w))
+			w.postBack(r, r.run(w))
 		case r != nil:
 			w.runJob(q, r, began)
 		case q.protocol.Forget != nil:
@@ -536,6 +540,31 @@ func (p *workerPool) run(w *Worker, l Lane) {
 	}
 }
 
+// postBack returns r to its loop. The messages that a pull or a pop has read count toward
+// unsentBytesMax until countSent.
+func (w *Worker) postBack(r *Request, o Outcome) {
+	if r.reader != nil && o.Bytes > resultInTurnBytes {
+		r.unsent = o.Bytes
+		r.unsentIn = w.lane
+		w.pool.mu.Lock()
+		w.pool.lanes[w.lane].unsent += o.Bytes
+		w.pool.mu.Unlock()
+	}
+	r.postBack(o)
+}
+
+func (p *workerPool) countSent(r *Request) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	lane := &p.lanes[r.unsentIn]
+	wasFull := lane.unsent >= p.unsentMax
+	lane.unsent -= r.unsent
+	r.unsent = 0
+	if wasFull {
+		lane.wake.Signal()
+	}
+}
+
 // runJob runs the job whose turn it is in q, and lets the next one follow if the client reads.
 func (w *Worker) runJob(q *jobQueue, r *Request, now time.Time) {
 	// Read the cost first, because the loop may reuse r as soon as it is posted back.
@@ -546,7 +575,7 @@ func (w *Worker) runJob(q *jobQueue, r *Request, now time.Time) {
 	w.queue = q
 	outcome := r.run(w)
 	w.queue = nil
-	r.postBack(outcome)
+	w.postBack(r, outcome)
 
 	paused := false
 	w.pool.update(q, func() {

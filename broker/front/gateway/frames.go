@@ -112,14 +112,22 @@ func parseFrame(frame []byte) (f linkFrame, ok bool) {
 //
 // hot: 0 allocs.
 func writeFrame(nc *netio.Conn, kind frameKind, id uint32, payload []byte) {
+	writeFrameWithBody(nc, kind, id, payload, nil)
+}
+
+// writeFrameWithBody is writeFrame for a payload that ends with body; see netio.Conn.AppendBody.
+//
+// hot: 0 allocs.
+func writeFrameWithBody(nc *netio.Conn, kind frameKind, id uint32, head, body []byte) {
 	if nc.Closed() {
 		return
 	}
 	nc.Touch()
-	out := binary.BigEndian.AppendUint32(nc.Out, uint32(frameHeaderBytes+len(payload)))
+	out := binary.BigEndian.AppendUint32(nc.Out, uint32(frameHeaderBytes+len(head)+len(body)))
 	out = append(out, byte(kind))
 	out = binary.BigEndian.AppendUint32(out, id)
-	nc.Out = append(out, payload...)
+	nc.Out = append(out, head...)
+	nc.AppendBody(body)
 }
 
 // writeCommand is writeFrame for a Remoting frame without its length.

@@ -208,19 +208,22 @@ func (in *inbound) continueCall(f linkFrame) {
 	}
 }
 
-// send writes a response of a call.
+// send writes a response of a call; see h2.Stream.SendWithBody.
 //
 // hot: 0 allocs.
-func (in *inbound) send(id uint32, response []byte) {
+func (in *inbound) send(id uint32, head, body []byte) {
 	nc := in.conn.net
 	// Exempt these bytes from the connection's own output limit. As for an HTTP/2 connection, only
 	// the outbound budget limits gRPC responses.
-	nc.Exempt(nc.Unsent() + len(response))
-	for len(response) > payloadMax {
-		writeFrame(nc, framePart, id, response[:payloadMax])
-		response = response[payloadMax:]
+	nc.Exempt(nc.Unsent() + len(head) + len(body))
+	for len(head)+len(body) > payloadMax {
+		fromHead := min(len(head), payloadMax)
+		fromBody := payloadMax - fromHead
+		writeFrameWithBody(nc, framePart, id, head[:fromHead], body[:fromBody])
+		head = head[fromHead:]
+		body = body[fromBody:]
 	}
-	writeFrame(nc, frameMessage, id, response)
+	writeFrameWithBody(nc, frameMessage, id, head, body)
 }
 
 // hot: 0 allocs.

@@ -152,13 +152,18 @@ func (s *stream) IsBackedUp() bool {
 	return backedUp || s.IsDone()
 }
 
-func (s *stream) Send(response []byte) {
+func (s *stream) Send(response []byte) { s.SendWithBody(response, nil) }
+
+func (s *stream) SendWithBody(head, body []byte) {
 	switch {
 	case s.IsDone():
-	case s.leg != nil:
-		s.leg.responded(response)
-	default:
-		s.conn.inbound.send(s.id, response)
+	case s.leg == nil:
+		s.conn.inbound.send(s.id, head, body)
+	case len(body) == 0:
+		s.leg.responded(head)
+	case s.source() != nil:
+		// Only the messages of a receive have a body, and a leg passes those on unchanged.
+		s.source().SendWithBody(head, body)
 	}
 }
 

@@ -1,9 +1,12 @@
 package grpc
 
 import (
+	"bytes"
+
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/pop"
+	"peregrine/internal/message"
 	"peregrine/netio/h2"
 )
 
@@ -44,69 +47,65 @@ func (c *call) endReceive() {
 	c.finish(h2.OK, "")
 }
 
-// deliver responds with the messages of the pop.
+// deliver responds with the messages of the pop. The bodies go to the socket from their views.
 //
-// hot: 0 allocs, unless a worker must encode them.
+// hot: 0 allocs, unless another goroutine must encode them.
 func (r *receiver) deliver() {
 	c, result := r.call, &r.pop.Result
 	l := c.conn.loop
-	size, inflates := 0, false
+	inflates := false
 	for i := range result.Messages {
 		m := &result.Messages[i]
 		r.handles = append(r.handles, m.Handle)
-		size += int(m.View.Size)
+		r.recordBytes += len(m.Record)
 		inflates = inflates || needsInflating(&m.View)
 	}
-	if inflates || size > encodedBytesMax {
-		// Move the charge for the records from the budget of pops to this connection. The records
-		// are kept until the client has read them, and a slow client must not use up the memory of
-		// other consumers' pops.
-		r.recordBytes = size
-		c.stream.Charge(size)
-		result.Unreserve()
-		r.encodeOnWorker()
+	e := r.encoder()
+	if inflates || (!e.checksCRC32 && r.recordBytes > encodedBytesMax) {
+		r.encodeOffLoop()
 		return
 	}
+
 	c.stream.Send(receivedOK)
+	c.conn.front.Net.Borrow(r.recordBytes)
 	// A failed write closes the call within Send, and that releases the result.
 	for !c.isDone() && r.sent < len(r.handles) {
-		response := r.encode(l.out[:0], &result.Messages[r.sent])
-		l.keepOut(response)
+		m := &result.Messages[r.sent]
+		head, body := e.appendHead(l.out[:0], receivedMessageField, &m.View, m)
+		l.keepOut(head)
 		r.sent++
-		c.stream.Send(response)
+		c.stream.SendWithBody(head, body)
 	}
+	c.conn.front.Net.EndBorrow()
 	result.Release()
 	c.endReceive()
 }
 
-// encode appends the response that carries m.
-//
-// hot: see appendMessage.
-func (r *receiver) encode(dst []byte, m *pop.Message) []byte {
-	return r.call.conn.server.appendMessage(dst, receivedMessageField, r.topic, &m.View, m)
+func (r *receiver) encoder() encoder {
+	c := r.call
+	return encoder{Server: c.conn.server, topic: r.topic, checksCRC32: checksCRC32(c.language, c.version)}
 }
 
-// encodeOnWorker delivers the next messages. A small record can inflate to 16 MiB, so each piece
-// waits until the client has taken the previous one.
-func (r *receiver) encodeOnWorker() {
-	c, rest := r.call, r.pop.Result.Messages[r.sent:]
-	var responses [][]byte
+// encodedMessage is the result of encoder.appendHead.
+type encodedMessage struct{ head, body []byte }
+
+// encodeOffLoop delivers the next piece of a result whose digests or decompression would take too
+// long for the loop. A small record can inflate to 16 MiB, so each piece waits until the client has
+// taken the previous piece.
+func (r *receiver) encodeOffLoop() {
+	c := r.call
+	var piece []encodedMessage
 	work := func() error {
 		defer c.conn.beginCostly()()
-		for size := 0; size < encodedBytesMax && len(responses) < len(rest); {
-			response := r.encode(nil, &rest[len(responses)])
-			responses = append(responses, response)
-			size += len(response)
-		}
+		piece = r.encodePiece()
 		return nil
 	}
-	r.encoding = true
-	c.onWorker(r.recordBytes, work, func(err error) {
+	then := func(err error) {
 		r.encoding = false
 		switch {
 		case c.stream == nil:
-			// The stream closed while the worker was reading the result, so receiver.closed could
-			// not release the result. Release it now.
+			// The stream closed while the result was being encoded, so receiver.closed could not
+			// release the result. Release it now.
 			r.pop.Result.Release()
 		case err != nil && r.sent > 0:
 			// The status OK has already been sent, so the error cannot be reported. End the
@@ -115,31 +114,76 @@ func (r *receiver) encodeOnWorker() {
 		case err != nil:
 			c.fail(err)
 		default:
-			r.sendPiece(responses)
+			r.sendPiece(piece)
 		}
+	}
+	r.encoding = true
+	if r.sent > 0 {
+		c.onWorker(r.recordBytes, work, then)
+		return
+	}
+
+	// The first piece has the views of the pop, which must not wait for a client. So it cannot use a
+	// control worker, which pauses the jobs of a connection whose client does not read.
+	nc, size := c.conn.front.Net, r.recordBytes
+	nc.Reserve(size)
+	c.onGoroutine(0, work, func(err error) {
+		if !nc.Closed() {
+			nc.Release(size)
+		}
+		then(err)
 	})
 }
 
-func (r *receiver) sendPiece(responses [][]byte) {
+// encodePiece encodes the unsent messages until their decompressed bodies reach encodedBytesMax.
+// After the first piece, it replaces the records of the remaining messages with copies.
+func (r *receiver) encodePiece() (piece []encodedMessage) {
+	e, rest := r.encoder(), r.pop.Result.Messages[r.sent:]
+	for inflated := 0; inflated < encodedBytesMax && len(rest) > 0; rest = rest[1:] {
+		head, body := e.appendHead(nil, receivedMessageField, &rest[0].View, &rest[0])
+		piece = append(piece, encodedMessage{head, body})
+		if needsInflating(&rest[0].View) {
+			inflated += len(body)
+		}
+	}
+	for i := 0; i < len(rest) && r.sent == 0; i++ {
+		rest[i].Record = bytes.Clone(rest[i].Record)
+		_ = message.ParseView(rest[i].Record, &rest[i].View) // these bytes have been parsed before
+	}
+	return piece
+}
+
+func (r *receiver) sendPiece(piece []encodedMessage) {
 	c, stream := r.call, r.call.stream
-	if r.sent == 0 {
+	isFirst := r.sent == 0
+	if isFirst {
 		stream.Send(receivedOK)
 	}
-	for _, response := range responses {
-		stream.Send(response)
+	c.conn.front.Net.Borrow(r.recordBytes)
+	// A failed write closes the call within Send. receiver.closed has then released the records, and
+	// given the messages back.
+	for i := 0; i < len(piece) && !c.isDone(); i++ {
+		stream.SendWithBody(piece[i].head, piece[i].body)
 	}
-	// A failed write closes the call within Send, and receiver.closed has then given the messages
-	// back.
+	c.conn.front.Net.EndBorrow()
 	if c.isDone() {
 		return
 	}
-	r.sent += len(responses)
+
+	r.sent += len(piece)
 	if r.sent == len(r.handles) {
 		r.pop.Result.Release()
-		stream.Charge(-r.recordBytes)
 		c.endReceive()
-	} else if !stream.IsBackedUp() {
-		r.encodeOnWorker()
+		return
+	}
+	if isFirst {
+		// The copies count for this connection. They are kept until the client has read them, and a
+		// slow client must not use up the memory of other consumers' pops.
+		r.pop.Result.ReleaseRecords()
+		stream.Charge(r.recordBytes)
+	}
+	if !stream.IsBackedUp() {
+		r.encodeOffLoop()
 	}
 }
 
@@ -150,7 +194,7 @@ func (r *receiver) drained() {
 	if r.sent == len(r.handles) {
 		r.pop.Resume()
 	} else if !r.encoding {
-		r.encodeOnWorker()
+		r.encodeOffLoop()
 	}
 }
 
@@ -177,7 +221,7 @@ func (r *receiver) closed(undelivered bool, receipt uint32) {
 		r.sent = 0
 		r.call.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, lost, pop.Unsent)
 	}
-	// A worker that is encoding still reads the records; encodeOnWorker releases them afterwards.
+	// A goroutine that is encoding still reads the records; encodeOffLoop releases them afterwards.
 	if !r.encoding {
 		r.pop.Result.Release()
 	}

@@ -136,7 +136,7 @@ const (
 
 // The simulation lowers these.
 var (
-	// encodedBytesMax bounds the records that a loop encodes for one receive: their digests take
-	// about 0.2 ms. A worker encodes more than that, in pieces of this size.
+	// encodedBytesMax bounds the records of one receive whose MD5 digests a loop computes, which
+	// takes about 0.2 ms. It is also the size of a piece of decompressed bodies.
 	encodedBytesMax = shrink.Limit("grpc.encodedBytesMax", 128<<10, 512)
 )

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/md5"
+	"encoding/hex"
+	"hash/crc32"
 	"strconv"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
@@ -12,13 +14,21 @@ import (
 	"peregrine/internal/message"
 )
 
-// appendMessage appends a record as a field of type Message (GrpcConverter.buildMessage). topic is
-// an encoded Resource. popped is nil for a record that is not being delivered, and has no handle.
+// encoder encodes records for one client.
+type encoder struct {
+	*Server
+	topic       []byte // an encoded Resource
+	checksCRC32 bool   // see appendDigest
+}
+
+// appendHead appends a record as a field of type Message (GrpcConverter.buildMessage), except for
+// the body, which must follow. popped is nil for a record that is not being delivered, and has no
+// handle.
 //
 // hot: 0 allocs, unless the body must be decompressed.
-func (s *Server) appendMessage(dst []byte, field uint64, topic []byte, v *message.View, popped *pop.Message) []byte {
+func (s encoder) appendHead(dst []byte, field uint64, v *message.View, popped *pop.Message) (head, body []byte) {
 	dst, start := beginField(dst, field)
-	dst = appendText(dst, 1, topic)
+	dst = appendText(dst, 1, s.topic)
 	var stored storedProperties
 	for it := message.Properties(v.Properties); ; {
 		name, value, ok := it.Next()
@@ -33,7 +43,7 @@ func (s *Server) appendMessage(dst []byte, field uint64, topic []byte, v *messag
 	body, encoding := s.bodyOf(v)
 	dst, system := beginField(dst, 3)
 	dst = stored.appendTo(dst, v)
-	dst = appendDigest(dst, body)
+	dst = s.appendDigest(dst, body)
 	dst = appendNumber(dst, 5, encoding)
 	offset := v.QueueOffset
 	// The record has its offset in the parent's queue, but a lite consumer counts in its lite
@@ -52,13 +62,13 @@ func (s *Server) appendMessage(dst []byte, field uint64, topic []byte, v *messag
 
 	dst, content := beginField(dst, 4)
 	dst = endFieldBefore(dst, content, len(body))
-	dst = endFieldBefore(dst, start, len(body))
-	return append(dst, body...)
+	return endFieldBefore(dst, start, len(body)), body
 }
 
-// appendCopiedMessage is appendMessage for a record that a Telemetry command carries.
+// appendCopiedMessage appends a record, with its body, to a Telemetry command.
 func (s *Server) appendCopiedMessage(dst []byte, field uint64, v *message.View) []byte {
-	return s.appendMessage(dst, field, appendStoredText(nil, 2, v.Topic), v, nil)
+	head, body := encoder{Server: s, topic: appendStoredText(nil, 2, v.Topic)}.appendHead(dst, field, v, nil)
+	return append(head, body...)
 }
 
 // appendUserProperty appends an entry of the map. Of two with one key, the client keeps the later.
@@ -71,20 +81,39 @@ func appendUserProperty(dst, name, value []byte) []byte {
 	return endField(dst, start)
 }
 
-// appendDigest appends body_digest. MD5 is the only digest that all SDKs spell alike, and some
-// require one.
+// checksCRC32 reports whether a client is known to accept the CRC32 of appendDigest. The SDKs spell
+// a CRC32 in three ways, and one that reads it differently rejects every message as corrupt. So add
+// an SDK only after running its oldest and its newest release.
+//
+// All releases of the SDK for Go before 5.1.4 call themselves 5.0.1-rc1 or less, and not all of
+// those have been run.
+func checksCRC32(language, version string) bool {
+	return language == "JAVA" || (language == "GO" && version >= "5.1")
+}
+
+// appendDigest appends body_digest, which some SDKs require. MD5 is what Apache RocketMQ sends, and
+// what all SDKs spell alike. But it costs ten times as much as CRC32, and more than all the rest of
+// a large delivery. The CRC in the record is of no use here, because it lacks the highest bit.
 //
 // hot: 0 allocs.
-func appendDigest(dst, body []byte) []byte {
-	const digits = "0123456789ABCDEF"
-	var text [2 * md5.Size]byte
-	for i, b := range md5.Sum(body) {
-		text[2*i] = digits[b>>4]
-		text[2*i+1] = digits[b&15]
-	}
+func (s encoder) appendDigest(dst, body []byte) []byte {
+	var space [2 * md5.Size]byte
+	var text []byte
 	dst, start := beginField(dst, 4)
-	dst = appendNumber(dst, 1, pb.DigestType_MD5)
-	dst = appendText(dst, 2, text[:])
+	if s.checksCRC32 {
+		dst = appendNumber(dst, 1, pb.DigestType_CRC32)
+		text = strconv.AppendUint(space[:0], uint64(crc32.ChecksumIEEE(body)), 16) // without leading zeros
+	} else {
+		dst = appendNumber(dst, 1, pb.DigestType_MD5)
+		sum := md5.Sum(body)
+		text = hex.AppendEncode(space[:0], sum[:])
+	}
+	for i, digit := range text {
+		if digit >= 'a' {
+			text[i] = digit - 'a' + 'A'
+		}
+	}
+	dst = appendText(dst, 2, text)
 	return endField(dst, start)
 }
 

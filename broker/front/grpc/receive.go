@@ -38,8 +38,8 @@ type receiver struct {
 	// messages have been encoded.
 	handles     []pop.Handle
 	sent        int
-	recordBytes int  // of a result that is encoded by workers
-	encoding    bool // a worker has the result
+	recordBytes int  // of the result
+	encoding    bool // another goroutine has the result
 }
 
 // receive pops from a topic; queueOf says from which of its queues. The stream holds a status,

@@ -1,18 +1,20 @@
 package remoting
 
 import (
+	"sync"
+
 	"peregrine/broker/fetch"
 	"peregrine/broker/front/frontend"
-	"peregrine/internal/buffer"
 	"peregrine/netio"
 	"peregrine/store"
 	"peregrine/wire"
 )
 
 // Run serves a pull whose units or records may not be in memory, on a cold reader. A page fault on
-// an event loop would stall all its connections. It also parses and evaluates SQL92 filters. If the
-// records are on the disk, the store fetches them while the cold reader serves other pulls.
-func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
+// an event loop would stall all its connections. It also parses SQL92 filters, and evaluates costly
+// ones. If the records are on the disk, the store fetches them while the cold reader serves other
+// pulls. Try writes the response.
+func (r *pullRequest) Run(*frontend.Worker) frontend.Outcome {
 	s := r.conn.server
 	if r.MaxBytes == 0 && !r.IsSQL() {
 		s.coldPulls.Add(1)
@@ -27,38 +29,45 @@ func (r *pullRequest) Run(worker *frontend.Worker) frontend.Outcome {
 	if meters := r.meters(); meters.Delay() > 0 && r.MayFind() {
 		return frontend.Outcome{Next: frontend.Again}
 	}
-	if worker.State == nil {
-		worker.State = new(fetch.Result)
-	}
-	res := worker.State.(*fetch.Result)
-	records, err := r.copyRecords(res)
-	defer buffer.Put(records)
-	if err != nil || r.waitsAgain(res) {
+	res := coldResults.Get().(*fetch.Result)
+	r.cold = res
+	r.MaxBytes = r.coldBytes()
+	if err := s.fetch.Scan(&r.Request, store.Blocking, res); err != nil || r.waitsAgain(res) {
+		defer r.releaseCold()
 		return r.notRead(res, err)
 	}
+	r.chargeQuota(res)
+	return frontend.Outcome{Next: frontend.Again, Bytes: res.Bytes}
+}
 
-	r.delivered(res)
-	buf := buffer.Get(coldHeaderBytes + len(records.B))
-	buf.B = append(r.appendHeader(buf.B, res), records.B...)
-	s.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: r.conn.Net.Ref, Buf: buf})
+// coldResults has the results that are on their way from a cold reader to a loop.
+var coldResults = sync.Pool{New: func() any { return new(fetch.Result) }}
+
+// writeCold responds with the result of Run. The client may have fallen behind since the pull was
+// passed to the cold reader. The records are then dropped and read again later, because their views
+// must not wait for a client. Only a result without records can carry an offset reset.
+func (r *pullRequest) writeCold() frontend.Outcome {
+	defer r.releaseCold()
+	nc, res := r.conn.Net, r.cold
+	wasReserved := res.Bytes > netio.LargeResponseBytes // see netio.Conn.Reserve
+	if res.Messages > 0 && !wasReserved && (nc.IsBackedUp() || !nc.Fits(res.Bytes)) {
+		return frontend.Outcome{Next: frontend.AwaitsRoom}
+	}
+	nc.Exempt(res.Bytes)
+	r.conn.writePull(r, res)
 	return frontend.Outcome{Next: frontend.Done}
+}
+
+func (r *pullRequest) releaseCold() {
+	if r.cold != nil {
+		r.cold.Release()
+		coldResults.Put(r.cold)
+		r.cold = nil
+	}
 }
 
 // coldBytes returns the size of the largest response that a cold reader may build.
 func (r *pullRequest) coldBytes() int { return max(r.MaxBytes, r.conn.server.fetch.BatchBytes()) }
-
-// copyRecords scans the queue into a buffer with room for the largest result. A smaller buffer
-// would grow, and so allocate, in each pull of large messages.
-func (r *pullRequest) copyRecords(res *fetch.Result) (*buffer.Buffer, error) {
-	s := r.conn.server
-	r.MaxBytes = r.coldBytes()
-	buf := buffer.Get(min(r.MaxBytes, wire.MaxFrameSize))
-	res.Copied = buf.B
-	err := s.fetch.Scan(&r.Request, store.Blocking, res)
-	buf.B = res.Copied
-	res.Copied = nil
-	return buf, err
-}
 
 // notRead returns what follows a scan that has no response.
 func (r *pullRequest) notRead(res *fetch.Result, err error) frontend.Outcome {

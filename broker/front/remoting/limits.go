@@ -1,7 +1,5 @@
 package remoting
 
-import "peregrine/internal/shrink"
-
 const (
 	// heldPullsPerConnMax and the memory budget bound long polling. Further empty pulls return at
 	// once.
@@ -15,9 +13,6 @@ const (
 	// message. The response lets the consumer advance its offset.
 	skippingHoldMax = 1000
 
-	// coldHeaderBytes is the room for the header in the buffer of a cold response.
-	coldHeaderBytes = 512
-
 	// freePullsMax is how many pulls a loop keeps for reuse.
 	freePullsMax = 1024
 	// freePopsMax is the same for pops, each of which keeps room for its messages.
@@ -29,11 +24,4 @@ const (
 
 	// remarkBytesMax bounds the remark of a processor's response.
 	remarkBytesMax = 16 << 10
-)
-
-// The simulation lowers these.
-var (
-	// copiedBodyMax is the largest response body that is copied into the output buffer. Up to this
-	// size a copy is cheaper than a vectored write from the mapping.
-	copiedBodyMax = shrink.Limit("remoting.copiedBodyMax", 32<<10, 256)
 )

@@ -57,7 +57,8 @@ func (r *popRequest) respondLite(err *wire.Error) {
 		counts = append(counts, strconv.Itoa(int(m.ReconsumeTimes)))
 		record := m.Record
 		if string(m.View.Topic) == message.LiteRedeliveryTopic {
-			record = encode(recordIn(r.Topic, &m.View))
+			inParent := recordIn(r.Topic, &m.View)
+			record = inParent.Encode()
 		}
 		st.records = append(st.records, record)
 		size += len(record)

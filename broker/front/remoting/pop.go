@@ -207,8 +207,7 @@ func (r *popRequest) respondNotified(err *wire.Error) {
 	r.conn.respond(wire.RequestNotification, r.to, nil, h, r.Waited())
 }
 
-// respondFound writes the size bytes of popState.records. Small ones are copied into the output
-// buffer.
+// respondFound writes the size bytes of popState.records.
 func (r *popRequest) respondFound(code wire.RequestCode, h any, size int) {
 	c, to := r.conn, senderOf(r.to)
 	st := &c.loop.pops
@@ -219,14 +218,8 @@ func (r *popRequest) respondFound(code wire.RequestCode, h any, size int) {
 	}
 
 	c.Net.Out = wire.AppendResponseHeader(c.Net.Out, to.enc, to.opaque, wire.ResponseSuccess, "FOUND", h, size)
-	if size > copiedBodyMax {
-		c.Net.Exempt(size)
-		c.Net.Writev(st.records)
-	} else {
-		for _, record := range st.records {
-			c.Net.Out = append(c.Net.Out, record...)
-		}
-	}
+	c.Net.Exempt(size)
+	c.Net.Writev(st.records, size)
 }
 
 // describe completes the header, from which a client builds the handles of the messages. It leaves
@@ -313,23 +306,12 @@ func (r *popRequest) recordOf(m *pop.Message, start message.QueueOffset) []byte 
 		// recognize a retry by its topic.
 		return m.Record
 	}
-	return encode(record)
+	return record.Encode()
 }
 
 // recordIn returns v with its stored position and times, under the name of another topic.
 func recordIn(topic string, v *message.View) message.Record {
-	record := v.Record()
+	record := v.StoredRecord()
 	record.Topic = []byte(topic)
-	record.PreparedTransactionOffset = v.PreparedTransactionOffset
-	record.QueueOffset = v.QueueOffset
-	record.PhyOffset = v.PhyOffset
-	record.StoreTimestamp = v.StoreTimestamp
-	record.StoreHost = v.StoreHost
 	return record
-}
-
-func encode(record message.Record) []byte {
-	encoded := make([]byte, record.Size())
-	record.EncodeTo(encoded)
-	return encoded
 }

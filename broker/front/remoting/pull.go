@@ -28,15 +28,11 @@ type pullRequest struct {
 	enc         wire.Encoding
 	wasTried    bool
 	wasDeferred bool
-	isServed    bool
-	isBehind    bool           // the queue has more messages than the next pull could take
 	holdUntil   message.Millis // steady time; 0 until the pull first waits
 
+	cold         *fetch.Result   // what Run has read, until Try or End
 	diskRead     context.Context // for AwaitsDisk; see store.DiskRead
 	stopDiskWait func() bool     // set if the latest wait for a wake-up was AwaitsDisk
-
-	// The result of a pull that is served, for the counters of the loop.
-	messages, bytes int
 }
 
 // pull serves PULL_MESSAGE and LITE_PULL_MESSAGE on the event loop.
@@ -89,6 +85,9 @@ func (ls *loopState) takePull() *pullRequest {
 // hot: 0 allocs.
 func (r *pullRequest) Try() frontend.Outcome {
 	c := r.conn
+	if r.cold != nil {
+		return r.writeCold()
+	}
 	if r.wasTried {
 		if forbidden, err := c.server.fetch.Revalidate(&r.Request); err != nil {
 			r.forbidden = forbidden
@@ -106,6 +105,7 @@ func (r *pullRequest) Try() frontend.Outcome {
 	}
 
 	res := &c.loop.pullResult
+	defer res.Release()
 	switch err := c.server.fetch.Scan(&r.Request, store.NonBlocking, res); {
 	case err != nil:
 		r.front.Lane = frontend.LaneReads
@@ -113,8 +113,8 @@ func (r *pullRequest) Try() frontend.Outcome {
 			r.front.Lane = frontend.LaneRecentReads
 		}
 		return frontend.Outcome{Next: frontend.NeedsReader, Bytes: r.coldBytes()}
-	case res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes):
-		clear(res.Mapped)
+	case res.Bytes > netio.LargeResponseBytes && !c.Net.Admit(res.Bytes),
+		res.Bytes <= netio.LargeResponseBytes && !c.Net.Fits(res.Bytes):
 		return frontend.Outcome{Next: frontend.AwaitsRoom}
 	case res.Code == wire.ResponsePullNotFound && r.Suspend > 0:
 		until := r.deadline()
@@ -126,9 +126,10 @@ func (r *pullRequest) Try() frontend.Outcome {
 		// The pull was woken for a message that its scan had already passed, so there is nothing
 		// new. Hold it again until its old deadline.
 		return frontend.Outcome{Next: frontend.AwaitsMessage, Until: r.holdUntil}
-	case r.held.Unfiltered && r.waitsAgain(res):
+	case r.waitsAgain(res):
 		return frontend.Outcome{Next: frontend.Again}
 	}
+	r.chargeQuota(res)
 	c.writePull(r, res)
 	return frontend.Outcome{Next: frontend.Done}
 }
@@ -248,31 +249,19 @@ func (r *pullRequest) Interrupted(awaits frontend.Step, rejection *wire.Error) f
 func (r *pullRequest) End(err *wire.Error) {
 	c := r.conn
 	ls := c.loop
-	if r.isBehind {
-		c.Net.NoteBacklog()
-	}
-	if r.isServed {
-		ls.countPull(r.messages, r.bytes)
-	} else if err != nil && c.Attach() {
+	if err != nil && c.Attach() {
 		c.Net.Out = r.appendError(c.Net.Out, err)
 	}
+	r.releaseCold()
 	*r = pullRequest{}
 	if len(ls.freePulls) < freePullsMax {
 		ls.freePulls = append(ls.freePulls, r)
 	}
 }
 
-// delivered counts the result of a pull.
-//
 // hot: 0 allocs.
-func (r *pullRequest) delivered(res *fetch.Result) {
-	s := r.conn.server
-	r.isServed = true
-	r.messages = res.Messages
-	r.bytes = res.Bytes
-	r.isBehind = int64(res.Max-res.Next) > int64(r.Count)
-	s.fetch.Delivered(&r.Request, res)
-	if res.Messages > 0 && s.quotas.Version() != 0 {
+func (r *pullRequest) chargeQuota(res *fetch.Result) {
+	if res.Messages > 0 && r.conn.server.quotas.Version() != 0 {
 		meters := r.meters()
 		meters.Charge(res.Messages, res.Bytes)
 	}
@@ -303,21 +292,20 @@ func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
 	return r.holdUntil > now && r.Skip(res, time.Duration(r.holdUntil-now)*time.Millisecond)
 }
 
-// writePull copies a small response into the output buffer and writes a large one from the mapping.
+// writePull responds with res, and counts it.
 //
 // hot: 0 allocs.
 func (c *conn) writePull(r *pullRequest, res *fetch.Result) {
-	r.delivered(res)
-	c.Net.Out = r.appendHeader(c.Net.Out, res)
-	if res.Bytes > copiedBodyMax {
-		c.Net.Writev(res.Mapped)
-	} else {
-		prefetch(res.Mapped)
-		for _, data := range res.Mapped {
-			c.Net.Out = append(c.Net.Out, data...)
-		}
+	c.server.fetch.Delivered(&r.Request, res)
+	c.loop.countPull(res.Messages, res.Bytes)
+	if isBehind := int64(res.Max-res.Next) > int64(r.Count); isBehind {
+		c.Net.NoteBacklog()
 	}
-	clear(res.Mapped)
+	c.Net.Out = r.appendHeader(c.Net.Out, res)
+	if res.Bytes <= netio.CopiedBytesMax {
+		prefetch(res.Records)
+	}
+	c.Net.Writev(res.Records, res.Bytes)
 }
 
 func (ls *loopState) countPull(messages, bytes int) {

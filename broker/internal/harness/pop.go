@@ -146,3 +146,11 @@ func (b ColdBroker) AwaitJobs(n int) {
 	b.T.Helper()
 	testutil.Eventually(b.T, fmt.Sprint(n, " requests with the workers"), func() bool { return int(b.Stats().Network.InFlight) == n })
 }
+
+// CostlyFilter is an SQL92 expression that matches every message. For a message with the property
+// LongText it costs more than an event loop spends on a filter, and so sends the read to a worker.
+var (
+	CostlyFilter     = strings.Repeat("text CONTAINS 'y' OR ", 64) + "TRUE"
+	LongText         = strings.Repeat("x", 16_000)
+	LongTextProperty = "text\x01" + LongText + "\x02"
+)

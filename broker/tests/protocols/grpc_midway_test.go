@@ -34,13 +34,14 @@ func TestGRPCInflatesNoFurtherThanTheClientReads(t *testing.T) {
 	b.SendInflating(c, count)
 	before := b.Stats().Control
 	DialHTTP2(t, b.GRPCTarget).Call(pb.MessagingService_ReceiveMessage_FullMethodName, Encode(ReceiveOf("T", "G")), 0)
+	testutil.Eventually(t, "the pop", func() bool { return b.Stats().Pops.InFlight > 0 })
 	testutil.Eventually(t, "the workers are done", func() bool {
 		jobs := b.Stats().Control
 		idle := b.Stats().Network.InFlight == 0
 		c.Send(NewMessage("Other", "x")) // the loop may have been about to submit the next job
-		return jobs > before && idle && b.Stats().Control == jobs
+		return idle && b.Stats().Network.InFlight == 0 && b.Stats().Control == jobs
 	})
-	if jobs := b.Stats().Control - before; jobs > 2 { // the pop, perhaps, and one piece
+	if jobs := b.Stats().Control - before; jobs > 1 { // the pop, perhaps; the first piece is no job
 		t.Errorf("%d jobs for a client that reads nothing", jobs)
 	}
 }

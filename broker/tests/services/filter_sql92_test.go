@@ -61,7 +61,8 @@ func TestHeldSQLPull(t *testing.T) {
 	})
 }
 
-// A pull reads a few messages at a time if they are large or the filter is expensive.
+// A pull examines a few messages at a time if the filter is expensive. The size of their bodies does
+// not count, since a filter does not touch those.
 func TestSQLPullWorkIsBounded(t *testing.T) {
 	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=16777216", PropertyFilter))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
@@ -72,15 +73,16 @@ func TestSQLPullWorkIsBounded(t *testing.T) {
 	}
 	c.Drain("T", 0, 0, 20)
 	c.Drain("T", 1, 0, 8)
-	for id, expression := range []string{strings.Repeat("text CONTAINS 'y' OR ", 64) + "n = 1", "n = 1"} {
-		h := SQLPull(HeldPullHeader("T", int32(id), 0, expression))
-		for found := ""; strings.TrimSpace(found) != "1"; {
-			_, next, bodies := PullResult(t, c.Pull(h))
-			if step := next - h.QueueOffset; step < 1 || step > 4 {
-				t.Fatalf("queue %d: a pull examined %d messages", id, step)
-			}
-			h.QueueOffset, found = next, bodies
+	h := SQLPull(HeldPullHeader("T", 0, 0, strings.Repeat("text CONTAINS 'y' OR ", 64)+"n = 1"))
+	for found := ""; found != "1"; {
+		_, next, bodies := PullResult(t, c.Pull(h))
+		if step := next - h.QueueOffset; step < 1 || step > 4 {
+			t.Fatalf("a pull with an expensive filter examined %d messages, want 1 to 4", step)
 		}
+		h.QueueOffset, found = next, strings.TrimSpace(bodies)
+	}
+	if _, next, _ := PullResult(t, c.Pull(SQLPull(HeldPullHeader("T", 1, 0, "n = 1")))); next != 8 {
+		t.Errorf("a pull with a cheap filter examined %d large messages, want all 8", next)
 	}
 }
 

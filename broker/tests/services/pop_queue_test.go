@@ -27,7 +27,7 @@ import (
 func sqlPopHeader(group, topic string, pollTime int64) *wire.PopMessageRequestHeader {
 	h := PopHeader(group, topic, pollTime)
 	h.ExpType = "SQL92"
-	h.Exp = "a IS NULL"
+	h.Exp = CostlyFilter
 	return h
 }
 
@@ -36,7 +36,7 @@ func TestRevocationAppliesToPopsThatWaitForAWorker(t *testing.T) {
 	const large, pops = 40, 60
 	b := Start(t, With("mappedFileSizeCommitLog=134217728"), WithACL())
 	for range large {
-		b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, 600<<10))
+		b.Admin.MustSend(SendHeader("T", 0, LongTextProperty), make([]byte, 600<<10))
 	}
 	b.Settle()
 	popper := b.AddUser("u", "Allow * Sub") // only now, since it has little time for its first request
@@ -180,7 +180,7 @@ func TestPausedPopPassesItsWakeUpOn(t *testing.T) {
 	other.CreateTopic("Large", 1)
 	other.CreateTopic("Empty", 1)
 	for range large {
-		other.MustSend(SendHeader("Large", 0, ""), make([]byte, 1<<20))
+		other.MustSend(SendHeader("Large", 0, LongTextProperty), make([]byte, 1<<20))
 	}
 	b.Settle()
 	held := sqlPopHeader("G", "Empty", 60_000)
@@ -194,7 +194,7 @@ func TestPausedPopPassesItsWakeUpOn(t *testing.T) {
 		stalled.Write(stalled.FrameOf(wire.RequestPopMessage, h))
 	}
 	b.AwaitJobs(1 + large)
-	b.Admin.MustSend(SendHeader("Empty", 0, ""), []byte("x"))
+	b.Admin.MustSend(SendHeader("Empty", 0, LongTextProperty), []byte("x"))
 	b.AwaitJobs(2 + large)
 	gate.Open()
 	if got := other.ParsePop(held, other.Receive()); len(got) != 1 {

@@ -2,7 +2,6 @@ package services
 
 import (
 	"context"
-	"strings"
 	"testing"
 
 	"peregrine/broker"
@@ -70,14 +69,14 @@ func TestEveryWayToProduceOrConsumeCountsThroughAProxy(t *testing.T) {
 	counted("a query", 1)
 }
 
-// An SQL92 filter sends each read to a worker, as a backlog on disk does. All of them arrive before
+// A costly filter sends each read to a worker, as a backlog on disk does. All of them arrive before
 // the first is charged.
 func TestReadsThatQueueForAWorkerKeepTheQuota(t *testing.T) {
 	t.Parallel()
 	const count, workersMax = 100, 8
 	pop := PopHeader("G", "T", 0)
 	pop.ExpType = wire.ExpressionSQL92
-	pop.Exp = strings.Repeat("a = 1 OR ", 300) + "a IS NULL"
+	pop.Exp = CostlyFilter
 	for name, request := range map[string][]byte{
 		"pop":  wire.AppendRequest(nil, wire.EncodingJSON, wire.RequestPopMessage, 1, 0, 0, 0, pop, nil),
 		"pull": wire.AppendPullRequest(nil, wire.EncodingJSON, wire.RequestPullMessage, 1, SQLPull(PullHeader("T", 0, 0, pop.Exp))),
@@ -89,7 +88,7 @@ func TestReadsThatQueueForAWorkerKeepTheQuota(t *testing.T) {
 			c := b.Admin
 			var requests []byte
 			for range count {
-				c.MustSend(SendHeader("T", 0, ""), []byte("x"))
+				c.MustSend(SendHeader("T", 0, LongTextProperty), []byte("x"))
 				requests = append(requests, request...)
 			}
 			c.Drain("T", 0, 0, count)

@@ -1,0 +1,362 @@
+package protocols
+
+import (
+	"bytes"
+	"compress/zlib"
+	"crypto/md5"
+	"fmt"
+	"hash/crc32"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+	rpc "google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// This file tests the one way to read messages, store.Views, through every protocol.
+
+const roomyFiles = "mappedFileSizeCommitLog=16777216"
+
+// bodyOf returns a body that begins with its number, and that differs from the others everywhere.
+func bodyOf(number, size int) []byte {
+	body := fmt.Append(nil, number, ":")
+	for random := NewRand(uint64(number)); len(body) < size; {
+		body = fmt.Appendf(body, "%x", random.Uint64())
+	}
+	return body[:size]
+}
+
+// summarize lets a failure show large bodies in one line.
+func summarize(bodies [][]byte) (text string) {
+	for _, body := range bodies {
+		text += fmt.Sprintf("%.2s%d:%08x ", body, len(body), crc32.ChecksumIEEE(body))
+	}
+	return text
+}
+
+func dialSDK(b *Broker, language, version string, options ...rpc.DialOption) *GRPCClient {
+	c := b.DialGRPC("c", options...)
+	c.Ctx = metadata.NewOutgoingContext(c.Ctx,
+		metadata.Pairs("x-mq-client-id", language+version, "x-mq-language", language, "x-mq-client-version", version))
+	return c
+}
+
+// A reader returns the bodies of the next response for a group, from queue 0 of topic T.
+type reader func() [][]byte
+
+// readers has a way to read for each protocol. sql is an SQL92 filter, or empty.
+var readers = map[string]func(b *Broker, group, sql string) reader{
+	"pull": func(b *Broker, group, sql string) reader {
+		c, h := b.Connect(), PullAs(group, "T")
+		if sql != "" {
+			h = SQLPull(PullHeader("T", 0, 0, sql))
+		}
+		return func() [][]byte {
+			response := c.Pull(h)
+			next, _ := response.GetExt("nextBeginOffset")
+			fmt.Sscan(string(next), &h.QueueOffset)
+			return bodiesIn(b.T, response)
+		}
+	},
+	"pop": func(b *Broker, group, sql string) reader {
+		c, h := b.Connect(), PopHeader(group, "T", 20_000)
+		h.ExpType, h.Exp = wire.ExpressionSQL92, sql
+		return func() [][]byte { return bodiesIn(b.T, c.Call(wire.RequestPopMessage, h, nil)) }
+	},
+	"gRPC with MD5": func(b *Broker, group, sql string) reader { return receiverOf(dialSDK(b, "RUST", "5"), group, sql) },
+	"gRPC with CRC32": func(b *Broker, group, sql string) reader {
+		return receiverOf(dialSDK(b, "JAVA", "5", rpc.WithInitialWindowSize(4<<20), rpc.WithInitialConnWindowSize(4<<20)), group, sql)
+	},
+	"gRPC with a small window": func(b *Broker, group, sql string) reader {
+		return receiverOf(dialSDK(b, "JAVA", "6", rpc.WithInitialWindowSize(70_000)), group, sql)
+	},
+}
+
+func bodiesIn(t testing.TB, response *wire.Command) (bodies [][]byte) {
+	for _, v := range Records(t, response.Body) {
+		bodies = append(bodies, bytes.Clone(v.Body)) // the client reuses its buffer
+	}
+	return bodies
+}
+
+func receiverOf(c *GRPCClient, group, sql string) reader {
+	r := ReceiveOf("T", group)
+	if sql != "" {
+		r.FilterExpression = &pb.FilterExpression{Type: pb.FilterType_SQL, Expression: sql}
+	}
+	return func() (bodies [][]byte) {
+		_, messages, err := c.Poll(c.Ctx, r)
+		if err != nil {
+			c.T.Errorf("receive: %v", err)
+		}
+		for _, m := range messages {
+			bodies = append(bodies, m.Body)
+		}
+		return bodies
+	}
+}
+
+func (next reader) expect(t *testing.T, what string, want [][]byte) {
+	t.Helper()
+	var got [][]byte
+	for began := time.Now(); len(got) < len(want) && time.Since(began) < WaitMax && !t.Failed(); {
+		got = append(got, next()...)
+	}
+	if !slices.EqualFunc(got, want, bytes.Equal) {
+		t.Errorf("%s:\n got %s\nwant %s", what, summarize(got), summarize(want))
+	}
+}
+
+// storeBodies sends messages of the given sizes to T, each with its number in the property n.
+func storeBodies(b *Broker, properties string, sizes ...int) (bodies [][]byte) {
+	b.AddTopic("T", "", 1)
+	for n, size := range sizes {
+		bodies = append(bodies, bodyOf(n, size))
+		b.Admin.MustSend(SendHeader("T", 0, fmt.Sprintf("%sn\x01%d\x02", properties, n)), bodies[n])
+	}
+	b.Settle()
+	return bodies
+}
+
+func TestEveryProtocolDeliversTheSameBytesFromMemoryAndFromTheDisk(t *testing.T) {
+	t.Parallel()
+	// Long properties do not fit the end of a record that a filter reads first.
+	for name, properties := range map[string]string{"short properties": "", "long properties": LongTextProperty} {
+		t.Run(name, func(t *testing.T) {
+			b := Start(t, WithGRPC(), With(roomyFiles, "enablePropertyFilter=true", "peregrine.eventLoops=4"))
+			bodies := storeBodies(b, properties, 10, 1000, 5000, 9000, 40_000, 300_000, 20, 1_100_000, 16_384)
+			groups := 0
+			for _, place := range []string{"memory", "disk"} {
+				if place == "disk" {
+					b.Restart(b.Disk)
+				}
+				for protocol, open := range readers {
+					groups += 2
+					open(b, fmt.Sprint("G", groups), "").expect(t, protocol+" from "+place, bodies)
+					open(b, fmt.Sprint("G", groups+1), "n < 2 OR n = 4 OR n > 6").expect(t, protocol+" with SQL92 from "+place,
+						slices.Concat(bodies[:2], bodies[4:5], bodies[7:]))
+				}
+			}
+			b.Shutdown()
+			if log := b.Log.String(); strings.Contains(log, "BUG") {
+				t.Errorf("the broker has logged a bug:\n%s", log)
+			}
+		})
+	}
+}
+
+func TestForwardedReceivesDeliverLargeBodies(t *testing.T) {
+	t.Parallel()
+	oneAddress(t, func(t *testing.T, brokers, entries [2]*Broker) {
+		for _, b := range brokers {
+			bodies := [][]byte{bodyOf(0, 100), bodyOf(1, 40_000), bodyOf(2, 50_000)}
+			for _, body := range bodies {
+				b.Connect().MustSend(SendHeader("T", 0, ""), body)
+			}
+			b.Settle()
+			var got [][]byte
+			for _, m := range dialSDK(entries[0], "JAVA", "5").Receive(receiveFrom(b.Config.BrokerName), len(bodies)) {
+				got = append(got, m.Body)
+			}
+			testutil.Equal(t, "the bodies from "+b.Config.BrokerName, summarize(got), summarize(bodies))
+		}
+	})
+}
+
+func TestOnlyKnownSDKsGetACRC32(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithGRPC())
+	b.AddTopic("T", "", 1)
+	body := []byte("c") // its CRC32 is 06B9DF6F, which the SDKs for Java and Go spell without the zero
+	b.Admin.MustSend(SendHeader("T", 0, ""), body)
+	withMD5 := fmt.Sprintf("MD5 %X", md5.Sum(body))
+	for i, row := range []struct{ language, version, want string }{
+		{"JAVA", "5.0.0", "CRC32 6B9DF6F"},
+		{"GO", "5.1.4", "CRC32 6B9DF6F"},
+		{"GO", "5.0.1-rc1", withMD5},
+		{"PYTHON", "5.1.2", withMD5},
+		{"HTTP", "5.1.4", withMD5}, // the SDK for Node.js
+	} {
+		digest := dialSDK(b, row.language, row.version).Receive(ReceiveOf("T", fmt.Sprint("G", i)), 1)[0].SystemProperties.BodyDigest
+		testutil.Equal(t, "the digest for "+row.language+" "+row.version, fmt.Sprint(digest.Type, " ", digest.Checksum), row.want)
+	}
+}
+
+// flipBodyBit corrupts the middle of the record at an offset of T, which is in the first log file.
+func flipBodyBit(t *testing.T, b *Broker, offset message.QueueOffset, size int) {
+	at := b.OffsetOf("T", 0, offset) + int64(size)/2
+	f, err := b.Disk.OpenFile(b.Store.CommitLog().Segments()[0].Path, os.O_RDWR, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	if _, err := f.WriteAt([]byte{0xFF}, at); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A pop chooses a large message before it reads the body, so it finds the corruption late.
+func TestCorruptBodyFromTheDiskIsNotDelivered(t *testing.T) {
+	t.Parallel()
+	for _, size := range []int{1000, 50_000} {
+		b := Start(t, WithGRPC(), With(roomyFiles, "enablePropertyFilter=true"))
+		bodies := storeBodies(b, "", size, size, size)
+		b.Restart(b.Disk)
+		flipBodyBit(t, b, 1, size)
+		groups := 0
+		for protocol, open := range readers {
+			for _, sql := range []string{"", "n < 9"} {
+				groups++
+				what := fmt.Sprintf("%s with filter %q, %d bytes", protocol, sql, size)
+				open(b, fmt.Sprint("G", groups), sql).expect(t, what, [][]byte{bodies[0], bodies[2]})
+			}
+		}
+		testutil.Equal(t, "reported corruptions", b.Store.CorruptionCount(), 1)
+	}
+}
+
+func TestOrderedPopGoesOnAfterACorruptBody(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithGRPC(), With(roomyFiles))
+	bodies := storeBodies(b, "", 50_000, 50_000, 50_000)
+	b.Restart(b.Disk)
+	flipBodyBit(t, b, 1, 50_000)
+	c, h := b.Connect(), PopHeader("G", "T", 20_000)
+	h.Order = true
+	reader(func() (got [][]byte) {
+		for _, m := range c.ParsePop(h, c.Call(wire.RequestPopMessage, h, nil)) {
+			c.MustCall(wire.RequestAckMessage, &m.Ack, "")
+			got = append(got, []byte(m.Text))
+		}
+		return got
+	}).expect(t, "an ordered group", [][]byte{bodies[0], bodies[2]})
+}
+
+// The record is of this run, but the kernel has evicted it, and gets it back from a bad disk.
+func TestRecordThatReturnsToMemoryIsValidated(t *testing.T) {
+	t.Parallel()
+	b := Start(t, OnEvictingDisk())
+	bodies := storeBodies(b, "", 1000, 1000, 1000)
+	evicted := &b.Disk.(*EvictingFS).Evicted
+	phy := message.PhyOffset(b.OffsetOf("T", 0, 1))
+	evicted.Store(int64(phy))
+	testutil.Eventually(t, "the record to count as old", func() bool { return !b.Store.CommitLog().IsResident(phy, phy+1) })
+	flipBodyBit(t, b, 1, 1000)
+	evicted.Store(-1)
+	for _, protocol := range []string{"pull", "pop"} {
+		readers[protocol](b, protocol, "").expect(t, protocol, [][]byte{bodies[0], bodies[2]})
+	}
+}
+
+func TestPopLoadsLargeBodiesWithoutItsLock(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := Start(t, OnDisk(disk), WithGRPC(), With("mappedFileSizeCommitLog=131072"))
+	storeBodies(b, "", 10, 50_000)
+	b.Admin.FillLog(b) // a start maps only the last file
+	b.Restart(disk)
+	slow, other, h := b.Connect(), b.Connect(), PopHeader("G", "T", 20_000)
+	h.MaxMsgNums = 1
+	first := other.ParsePop(h, other.Call(wire.RequestPopMessage, h, nil))
+
+	// The reads of the header and of the properties pass, and the read of the body hangs.
+	gate := NewGate(t)
+	disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "*/commitlog/*", After: 2, Gate: gate})
+	slow.Write(slow.FrameOf(wire.RequestPopMessage, h))
+	gate.Await(t, 1)
+	other.MustCall(wire.RequestAckMessage, &first[0].Ack, "")
+	gate.Open()
+	testutil.Equal(t, "the large message", summarize(bodiesIn(t, slow.Receive())), summarize([][]byte{bodyOf(1, 50_000)}))
+}
+
+func TestClientThatStopsReadingPinsNoFile(t *testing.T) {
+	t.Parallel()
+	var packed bytes.Buffer
+	w := zlib.NewWriter(&packed)
+	w.Write(make([]byte, 200<<10))
+	w.Close()
+	receive := func(language string) func(*testing.T, *Broker) {
+		return func(t *testing.T, b *Broker) {
+			c := DialHTTP2(t, b.GRPCTarget)
+			c.Metadata = metadata.Pairs("x-mq-language", language)
+			c.Call(pb.MessagingService_ReceiveMessage_FullMethodName, Encode(ReceiveOf("T", "G")), 0)
+			testutil.Eventually(t, "the receive", func() bool { return b.Stats().Pops.InFlight > 0 })
+		}
+	}
+	for name, row := range map[string]struct {
+		isCompressed bool
+		stall        func(*testing.T, *Broker)
+	}{
+		"gRPC with CRC32":           {false, receive("JAVA")},
+		"gRPC with MD5":             {false, receive("RUST")},
+		"gRPC with bodies to unzip": {true, receive("JAVA")},
+		"pull and pop": {false, func(t *testing.T, b *Broker) {
+			c := b.Connect()
+			for i := range 100 {
+				c.Write(c.FrameOf(wire.RequestPopMessage, PopHeader(fmt.Sprint("G", i%20), "T", 20_000)))
+				c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, PullHeader("T", 0, 0, "*")))
+			}
+			testutil.Eventually(t, "unsent output", func() bool { return b.Stats().Network.OutboundPending > 0 })
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := Start(t, WithGRPC(), With(Expiring...), With("mappedFileSizeCommitLog=1048576", "fileReservedTime=72"))
+			b.AddTopic("T", "", 1)
+			h, body := SendHeader("T", 0, ""), bodyOf(0, 100_000)
+			if row.isCompressed {
+				h.SysFlag, body = message.SysFlagCompressed, packed.Bytes()
+			}
+			for range 8 {
+				b.Admin.MustSend(h, body)
+			}
+			for range 3 {
+				b.Admin.MustSend(SendHeader("Filler", 0, ""), make([]byte, 900_000))
+			}
+			b.Settle()
+			row.stall(t, b)
+
+			log := b.Store.CommitLog()
+			deleted, err := log.DeleteOldest(false)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer deleted.Close()
+			testutil.Eventually(t, "the deleted file to be unmapped", func() bool { return !deleted.Mapped() })
+		})
+	}
+}
+
+// Together the clients ask for many times the outbound budget.
+func TestManyConsumersOfLargeMessagesKeepTheirConnections(t *testing.T) {
+	const clients, count, size = 80, 8, 220_000
+	for _, place := range []string{"memory", "disk"} {
+		t.Run(place, func(t *testing.T) {
+			b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(24<<20)), With(roomyFiles))
+			bodies := storeBodies(b, "", slices.Repeat([]int{size}, count)...)
+			if place == "disk" {
+				b.Restart(b.Disk)
+			}
+			for _, protocol := range []string{"pull", "pop", "gRPC with a small window"} {
+				var consumers sync.WaitGroup
+				for i := range clients {
+					next := readers[protocol](b, fmt.Sprint(protocol[:3], i), "")
+					consumers.Go(func() { next.expect(t, protocol, bodies) })
+				}
+				consumers.Wait()
+				testutil.Equal(t, protocol+": connections that were closed for memory", b.Evicted(), 0)
+			}
+		})
+	}
+}
