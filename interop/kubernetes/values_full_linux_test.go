@@ -98,6 +98,12 @@ func TestValuesReachTheObjects(t *testing.T) {
 		"config: {authorizationEnabled: false}":                 {"authorizationEnabled=false"},
 		"brokerNames: 2\nconfig: {peregrine.tier: 's3://b/p/'}": {"tier=s3://b/p/\n", "tier=s3://b/p/broker-b\n"},
 
+		"resources: {requests: {cpu: 500m}}":   {"peregrine.eventLoops=2\n"},
+		"resources: {requests: {cpu: 16}}":     {"peregrine.eventLoops=8\n"},
+		"resources: {requests: {cpu: 12500m}}": {"peregrine.eventLoops=6\n"},
+		"resources: {limits: {cpu: 4}}":        {"graceMs=45000\n  peregrine-1.conf"},
+		"config: {peregrine.eventLoops: 5}":    {"graceMs=45000\n    peregrine.eventLoops=5\n  peregrine-1.conf"},
+
 		// The chart's file comes last, so that a line in the Secret cannot turn ACL off.
 		"auth: {existingSecret: a}\ncluster: {existingSecret: c}": {
 			"authenticationEnabled=true", "authorizationEnabled=true", "auth/broker.conf\n              /etc/peregrine/pods/",

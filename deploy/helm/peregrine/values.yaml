@@ -85,6 +85,7 @@ serviceAccount:
 # Each pod of a broker name needs a value of this node label to itself. Empty lets them share a node, for trials.
 spreadBy: kubernetes.io/hostname
 
+# Without a CPU limit, a pod gets an event loop for every second CPU that it requests, and at least two.
 resources:
   requests:
     cpu: "1"

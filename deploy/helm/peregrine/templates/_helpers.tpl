@@ -87,3 +87,18 @@ env:
 {{- define "peregrine.configValue" -}}
 {{ kindIs "string" . | ternary . (toJson .) }}
 {{- end }}
+
+{{- /*
+The number of event loops for a pod that has a CPU request but no limit, or nothing. The broker cannot see a request, and would start a
+loop for every second CPU of the whole node. It gets one for every second CPU that it has requested, and at least two.
+*/}}
+{{- define "peregrine.eventLoops" }}
+{{- $resources := default dict .Values.resources }}
+{{- $request := toString (default "" (get (default dict $resources.requests) "cpu")) }}
+{{- $hasLimit := get (default dict $resources.limits) "cpu" }}
+{{- if and $request (not $hasLimit) (not (hasKey (default dict .Values.config) "peregrine.eventLoops")) }}
+  {{- $cpus := float64 (trimSuffix "m" $request) }}
+  {{- if hasSuffix "m" $request }}{{ $cpus = divf $cpus 1000 }}{{ end }}
+  {{- min 256 (max 2 (div (int $cpus) 2)) }}
+{{- end }}
+{{- end }}

@@ -43,6 +43,9 @@ data:
     remotingListenPort=8080
     remotingAccessAddr={{ include "peregrine.remotingAddress" $ }}
     peregrine.graceMs={{ mul $.Values.graceSeconds 1000 }}
+    {{- with include "peregrine.eventLoops" $ }}
+    peregrine.eventLoops={{ . }}
+    {{- end }}
     {{- if $.Values.auth.existingSecret }}
     authenticationEnabled=true
     authorizationEnabled=true
