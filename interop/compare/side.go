@@ -35,6 +35,7 @@ type side struct {
 	binary string // empty for Apache
 
 	isVolumeControl bool // see row.hasControlOnVolume
+	loops           int  // peregrine.eventLoops
 	needsGRPC       bool // Apache runs inside its proxy in every setup
 
 	interop.Broker // nil while stopped
@@ -115,8 +116,9 @@ func (s *side) startBroker(ctx context.Context, o *options) error {
 	if err != nil {
 		return err
 	}
-	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: s.dir, Settings: s.setup.settings(),
-		Launcher: s.launcher})
+	settings := s.setup.settings()
+	settings["peregrine.eventLoops"] = fmt.Sprint(s.loops)
+	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: s.dir, Settings: settings, Launcher: s.launcher})
 	if err != nil {
 		return err
 	}

@@ -38,6 +38,7 @@ type server struct {
 	storeShape
 	flush, disk string
 	memoryMiB   int
+	loops       int // of each peregrine; 0 for its default
 }
 
 // workload is all that determines one row of the draws. The method keys explains the fields.
@@ -49,7 +50,7 @@ type workload struct {
 
 // defaultWorkload has the topics of the production rows.
 var defaultWorkload = workload{
-	server: server{storeShape{bodyBytes, 1, storeTopics, topicQueues, 1000, "skewed"}, "async", "standard", 2048},
+	server: server{storeShape{bodyBytes, 1, storeTopics, topicQueues, 1000, "skewed"}, "async", "standard", 2048, 0},
 	groups: 1, read: 1, connections: topicQueues, protocol: "pull", filter: "none", lag: "disk", places: "same",
 }
 
@@ -81,6 +82,7 @@ func (w *workload) keys() []workloadKey {
 		word("flush", &w.flush, "async sync", "flushDiskType"),
 		word("disk", &w.disk, "local standard fast", "the local disk or a simulated volume"),
 		number("memory", &w.memoryMiB, 128, 1<<20, "the broker's limit in MiB; Apache gets its heap in addition"),
+		number("loops", &w.loops, 0, 256, "event loops of peregrine; 0 for its default"),
 		number("groups", &w.groups, 1, 1000, "consumer groups"),
 		number("first", &w.first, 0, 999, "number of the first topic that is read"),
 		number("read", &w.read, 1, 1000, "topics that are read; they are assigned to the groups in turn"),
@@ -193,10 +195,14 @@ func (d drawer) word(words string) string {
 
 func drawWorkloads(seed uint64, count int) (drawn []workload) {
 	d := drawer{rand.New(rand.NewPCG(seed, 0)), map[string][]string{}}
+	// The loops have a generator of their own, so that a seed has the same workloads as it had in
+	// the releases before they were drawn.
+	loops := drawer{rand.New(rand.NewPCG(seed, 1)), map[string][]string{}}
 	var shared server
 	for i := range count {
 		if i%drawsPerServer == 0 {
 			shared = d.server()
+			shared.loops, _ = strconv.Atoi(loops.word("1 2 4"))
 		}
 		drawn = append(drawn, d.workload(shared))
 	}
