@@ -3,8 +3,10 @@ package store
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
@@ -60,4 +62,19 @@ func BenchmarkHotRead(b *testing.B) {
 		}
 		pins.Release()
 	}
+}
+
+// Run the parallel benchmarks with several values of -cpu. Each goroutine stands for an event loop.
+func BenchmarkParallelAppend(b *testing.B) {
+	s := openTest(b, sysio.OS{}, storetest.Settings(b.TempDir(), func(s *base.Settings) { s.SegmentBytes = 1 << 30 }))
+	defer s.abandon()
+	var queues atomic.Int32
+	b.RunParallel(func(pb *testing.PB) {
+		batch := []Message{newMessage(s.Queue("TopicTest", message.QueueID(queues.Add(1))), strings.Repeat("b", 128))}
+		for pb.Next() {
+			if s.Append(batch); batch[0].Err != nil {
+				b.Error(batch[0].Err)
+			}
+		}
+	})
 }

@@ -119,11 +119,17 @@ func (sub *subscription) deliver(q *queue, e *entry) {
 	}
 	heap.Push(&sub.timeouts, d)
 
-	// The registry lists an owner once per subscription, from its first delivery to its last.
+	// The registry lists an owner once per subscription, from its first delivery until it is
+	// released. A consumer that keeps up has no delivery between two messages, and would otherwise
+	// take the registry's lock twice for each message.
 	d.owner = e.owner
-	if d.owner != 0 && count(&sub.owned, d.owner, 1) == 1 {
+	if d.owner == 0 {
+		return
+	}
+	if _, isListed := sub.owned[d.owner]; !isListed {
 		sub.s.registry.addOwner(d.owner, sub)
 	}
+	sub.owned[d.owner]++
 }
 
 // unwatch removes d from the deliveries that can expire, and from the count of the connection for
@@ -132,8 +138,8 @@ func (sub *subscription) unwatch(d *delivery) {
 	if d.index >= 0 {
 		heap.Remove(&sub.timeouts, int(d.index))
 	}
-	if d.owner != 0 && count(&sub.owned, d.owner, -1) == 0 {
-		sub.s.registry.removeOwner(d.owner, sub)
+	if d.owner != 0 {
+		sub.owned[d.owner]--
 	}
 	d.owner = 0
 }
@@ -178,6 +184,9 @@ func (sub *subscription) forget() {
 		sub.endAll(q)
 	}
 	sub.s.state.add(sub.holder(), -sub.bytes)
+	for owner := range sub.owned {
+		sub.s.registry.removeOwner(owner, sub)
+	}
 
 	// The caller will still call settle. Clear its pending work, so that settle neither commits
 	// offsets nor charges memory for a subscription that is gone.
@@ -228,7 +237,7 @@ func (sub *subscription) settleQueues() {
 	sub.touched = sub.touched[:0]
 
 	// Logged entries cannot be rejected, so this ignores the limit. Pops check it beforehand.
-	if sub.grown != 0 {
+	if max(sub.grown, -sub.grown) > unchargedBytesMax {
 		sub.s.state.add(sub.holder(), sub.grown)
 		sub.bytes += sub.grown
 		sub.grown = 0

@@ -30,6 +30,9 @@ type holder struct {
 
 // allows reports whether h may take n more bytes.
 func (m *memoryShare) allows(h holder, n int64) bool {
+	if m.memory.IsNearlyEmpty(n) {
+		return true
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.allowsLocked(h, n)
@@ -50,7 +53,7 @@ func (m *memoryShare) allowsLocked(h holder, n int64) bool {
 func (m *memoryShare) take(h holder, n int64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !m.allowsLocked(h, n) {
+	if !m.memory.IsNearlyEmpty(n) && !m.allowsLocked(h, n) {
 		return false
 	}
 	m.addLocked(h, n)

@@ -72,6 +72,10 @@ const (
 	deliveryBytes     = 128
 	heldBytes         = 1 << 10
 
+	// unchargedBytesMax is by how much the ledger's figure for a subscription may be off. A delivery
+	// that is soon acknowledged then does not take the ledger's lock, which all event loops share.
+	unchargedBytesMax = 8 * deliveryBytes
+
 	// supersededMax is the size of each of the two maps in which Service.superseded remembers the
 	// messages that were retried before their handle expired.
 	supersededMax = 1 << 14

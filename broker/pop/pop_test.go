@@ -249,6 +249,7 @@ func TestOwnerKeepsMessages(t *testing.T) {
 			f.pop("", owner)
 			f.sleep(10 * time.Second)
 			f.ack(f.pop("b'", owner)...) // no client is known to have got it
+			f.Release(7, Abandoned)
 			f.equal("owners", len(f.registry.owners), 0)
 		})
 	}

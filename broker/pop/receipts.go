@@ -263,7 +263,13 @@ func (s *Service) ReleaseTopics(owner clients.ConnID, why Cause, match func(topi
 	}
 	for _, sub := range s.registry.ownedBy(owner) {
 		if match(sub.topic) {
-			sub.visit(func(sub *subscription) { sub.release(owner, 0, why) })
+			sub.visit(func(sub *subscription) {
+				sub.release(owner, 0, why)
+				if sub.owned[owner] == 0 {
+					delete(sub.owned, owner)
+					s.registry.removeOwner(owner, sub)
+				}
+			})
 		}
 	}
 }

@@ -25,7 +25,7 @@ type registry struct {
 
 type subKey struct{ group, topic string }
 
-// ownerKey says that a connection has renewed deliveries in a subscription.
+// ownerKey says that a connection has or has had renewed deliveries in a subscription.
 type ownerKey struct {
 	owner clients.ConnID
 	sub   *subscription
@@ -115,7 +115,7 @@ func (r *registry) removeOwner(owner clients.ConnID, sub *subscription) {
 	delete(r.owners, ownerKey{owner, sub})
 }
 
-// ownedBy returns the subscriptions in which owner has renewed deliveries.
+// ownedBy returns the subscriptions in which owner may have renewed deliveries.
 func (r *registry) ownedBy(owner clients.ConnID) (subs []*subscription) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()

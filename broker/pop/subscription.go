@@ -130,7 +130,7 @@ func (sub *subscription) unlock() {
 func (s *Service) newSubscription(key subKey) *subscription {
 	// The names may be parts of a larger request, which the subscription must not keep alive.
 	key = subKey{strings.Clone(key.group), strings.Clone(key.topic)}
-	sub := &subscription{s: s, subKey: key, groupName: []byte(key.group), grown: subscriptionBytes}
+	sub := &subscription{s: s, subKey: key, groupName: []byte(key.group), grown: subscriptionBytes, owned: map[clients.ConnID]int64{}}
 	for retry := range uint8(len(sub.names)) {
 		name := wire.PopRetryTopic(key.group, key.topic, retry)
 		sub.names[retry] = []byte(name)

@@ -136,6 +136,10 @@ func (p *Pool) Limit() int64 {
 	return min(used+max(p.growth(used, free), 0), p.Max())
 }
 
+// IsNearlyEmpty reports whether the pool, with n more, holds so little that it need not be divided.
+// It takes no lock, and lets a caller on the hot path skip asking for the Room of an account.
+func (p *Pool) IsNearlyEmpty(n int64) bool { return p.Used()+n <= p.Limit()/minimumShareDivisor }
+
 // growth returns by how much a kind may grow if it holds held bytes, and free bytes are left for
 // all kinds. It may hold as much as remains free afterwards, or row.multiple times that.
 func (p *Pool) growth(held, free int64) int64 {

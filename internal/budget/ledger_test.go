@@ -176,3 +176,17 @@ func TestConnectionsGiveWayOnlyWithinTheirAccount(t *testing.T) {
 		t.Errorf("the connections hold %d, %d and %d bytes", other.Used(), first.Used(), second.Used())
 	}
 }
+
+// Each goroutine stands for an event loop that holds a request, and then answers it.
+func BenchmarkParallelLedger(b *testing.B) {
+	pool := NewLedgers(Divide(1 << 30)).Open(HeldPulls)
+	b.RunParallel(func(pb *testing.PB) {
+		held := Holding{Pool: pool}
+		for pb.Next() {
+			if !held.Take(account.None, 1024) {
+				b.Error("the ledger is full")
+			}
+			held.Add(-1024)
+		}
+	})
+}
