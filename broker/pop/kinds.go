@@ -128,7 +128,7 @@ func (sub *subscription) retryFailed(err *wire.Error) (pause message.Millis) {
 // queues, which may need neither the tier nor the disk.
 type unreadable struct {
 	fetched    <-chan struct{} // set if a queue waits for the tier or the disk, which is no error for a pop
-	onDisk     bool            // fetched is set, because a queue waits for the local disk
+	diskWaits  int             // the number of queues that wait for the local disk
 	wouldBlock bool            // a NonBlocking search has stopped
 	err        *wire.Error     // any other cause
 }
@@ -138,16 +138,21 @@ func (u *unreadable) note(cause error) {
 	switch fetched := store.Pending(cause); {
 	case cause == store.ErrWouldBlock:
 		u.wouldBlock = true
-	case fetched != nil && u.onDisk:
+	case fetched != nil && u.onDisk():
 		// The search already waits for a read from the disk. Keep waiting for that read, which
 		// began earlier and probably ends first.
 	case fetched != nil:
 		u.fetched = fetched
-		u.onDisk = store.DiskRead(cause) != nil
 	default:
 		u.err = readFailed(cause)
 	}
+	if store.DiskRead(cause) != nil {
+		u.diskWaits++
+	}
 }
+
+// onDisk reports whether fetched is set because a queue waits for the local disk.
+func (u *unreadable) onDisk() bool { return u.diskWaits > 0 }
 
 // failPeek empties res and returns an error if a peek could not read some message. A peek is never
 // held, so if the message is being fetched from the tier, the caller has to wait for res.Fetched

@@ -11,6 +11,11 @@ const (
 	// fetchPoll is how often, in milliseconds, a pop or a retry that waits for the tier or for
 	// memory looks again.
 	fetchPoll = 100
+	// diskWaitsMax is how many queues a search leaves waiting for the disk before it tries only those
+	// with recent messages.
+	diskWaitsMax = 8
+	// catchUpTime is for how long after a wait for the disk a group reads its queues in order.
+	catchUpTime message.Millis = 1000
 	// CountMax is the largest number of messages in one pop.
 	CountMax = 32
 	// InvisibleMax is the longest invisible time. Apache RocketMQ's follows from timerMaxDelaySec.

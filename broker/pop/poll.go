@@ -58,7 +58,7 @@ func (p *Poll) DeadLettered() (messages, bytes int) { return p.search.dead, p.se
 
 // AwaitsDisk reports whether the last Search has left messages that are being read from the disk.
 // An empty response would then tell the client, wrongly, that there are none.
-func (p *Poll) AwaitsDisk() bool { return p.search.unread.onDisk }
+func (p *Poll) AwaitsDisk() bool { return p.search.unread.onDisk() }
 
 // NeedsRoom returns the size of the message that the last Search has left because it exceeds
 // Request.RoomBytes, if the Search has found nothing else. Otherwise it returns 0.

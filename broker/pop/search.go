@@ -34,14 +34,15 @@ type search struct {
 	dead, deadBytes int // see Poll.DeadLettered
 
 	// Valid during one run.
-	w          *scratch
-	consumer   store.Consumer
-	now        message.Millis
-	popTime    message.Millis
-	work       int  // units left to examine
-	filterCost int  // see filter.LoopCostMax
-	full       bool // no further record fits
-	blocked    bool // no other message may overtake the message that is being read from the disk
+	w            *scratch
+	consumer     store.Consumer
+	now          message.Millis
+	popTime      message.Millis
+	work         int  // units left to examine
+	filterCost   int  // see filter.LoopCostMax
+	full         bool // no further record fits
+	hasNextStart bool // see noteProgress
+	blocked      bool // no other message may overtake the message that is being read from the disk
 }
 
 // run searches once and logs the deliveries. It requires sub.mu. Without a message, it leaves the
@@ -281,7 +282,7 @@ func (p *search) collect() *wire.Error {
 		if err := p.repeatAttempt(); err != nil {
 			return err
 		}
-		mustWait := p.needs > 0 || p.needsRoom > 0 || p.unread.onDisk
+		mustWait := p.needs > 0 || p.needsRoom > 0 || p.unread.onDisk()
 		if p.found || len(p.w.entries) > 0 || mustWait {
 			return nil
 		}
@@ -347,6 +348,10 @@ func (p *search) repeatAttempt() *wire.Error {
 func (p *search) readOrder(byPriority bool) (start, retriesFirst int) {
 	c := p.sub.s.config.Load()
 	switch {
+	case !byPriority && p.now < p.sub.catchesUpUntil:
+		// The group has a backlog on the disk. Go through its queues in order, so that a pop finds
+		// the records that the previous pops have had fetched.
+		return int(p.sub.catchesUpAt), c.PopFromRetryProbability
 	case !byPriority:
 		// A fixed start would starve the later queues while the first has a backlog.
 		return p.sub.s.o.Store.IntN(int(max(p.sub.readable[0], 1))), c.PopFromRetryProbability
@@ -395,8 +400,10 @@ func (p *search) readTopic(retry uint8, id message.QueueID, start int, goesFirst
 		q := sub.queues[retry][next]
 		var err *wire.Error
 		if isNew := read.add(int(next)); isNew {
+			restBefore := p.res.Rest
 			err = p.readQueue(q)
-			p.blocked = goesFirst && p.unread.onDisk
+			p.noteProgress(q, p.res.Rest-restBefore)
+			p.blocked = goesFirst && p.unread.onDisk()
 		}
 		sub.touch(q) // settle marks it again if there is more
 		if err != nil {
@@ -406,9 +413,34 @@ func (p *search) readTopic(retry uint8, id message.QueueID, start int, goesFirst
 	return nil
 }
 
+// noteProgress follows the read of q, which has left rest messages. While the group catches up, the
+// next search begins at the first queue that waits for the disk. Without such a queue it begins
+// after the last queue that was read, unless one more pop can finish that queue.
+func (p *search) noteProgress(q *queue, rest int64) {
+	sub := p.sub
+	if q.retry != 0 || p.hasNextStart || p.unread.wouldBlock {
+		return
+	}
+	sub.catchesUpAt = q.id
+	if p.unread.onDisk() {
+		p.hasNextStart = true
+		sub.catchesUpUntil = p.now + catchUpTime
+	} else if rest == 0 || rest > int64(p.r.Count) {
+		sub.catchesUpAt = (q.id + 1) % message.QueueID(sub.readable[0])
+	}
+}
+
 // readQueue takes messages from a queue that was marked as ready.
 func (p *search) readQueue(q *queue) *wire.Error {
 	sub := p.sub
+
+	// Enough queues are being fetched. With a backlog in a thousand queues, each search would
+	// otherwise ask the kernel about every queue, and fetch records long before they are needed.
+	if p.unread.diskWaits >= diskWaitsMax && q.source != nil && len(q.batch()) == 0 {
+		if _, isRecent := q.source.Units(p.w.units[:1], q.next); !isRecent {
+			return nil
+		}
+	}
 
 	// First apply a pending offset reset, and any offset that a pull consumer or an administrator
 	// has committed, so that the read starts at the right offset.

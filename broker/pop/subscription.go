@@ -55,6 +55,9 @@ type subscription struct {
 	owned      map[clients.ConnID]int64 // number of renewed deliveries by owner
 	attempts   map[string]int64         // number of queues by attempt id
 	lastPop    message.Millis
+	// Until catchesUpUntil, a search begins at the queue catchesUpAt; see search.noteProgress.
+	catchesUpUntil message.Millis
+	catchesUpAt    message.QueueID
 	// stampMin is the earliest pop time for a new delivery. With an earlier time, an old handle of
 	// the same message could become valid again.
 	stampMin message.Millis

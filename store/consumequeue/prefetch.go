@@ -135,6 +135,7 @@ type prefetcher struct {
 	// queues would otherwise put a thousand windows ahead of the next group of the same account.
 	groupAdmissions [256]loop.Mutex
 	streamCount     atomic.Int64 // len(streams)
+	finished        atomic.Int64 // the streams whose newest window has reached the end of their queue
 
 	mu      sync.Mutex // guards the rest
 	loops   *loop.Group
@@ -233,6 +234,7 @@ func (p *prefetcher) forget(idle time.Duration) {
 	for key, s := range p.streams {
 		if s.pending == nil && time.Since(s.fetchedAt) >= idle {
 			p.bytes -= s.previous.bytes + s.newest.bytes
+			p.finished.Add(-s.newest.countIfLast())
 			delete(p.streams, key)
 		}
 	}
@@ -279,10 +281,17 @@ func (p *prefetcher) start(s *stream, c Consumer, q *Queue, limits window) {
 		defer p.fetches.Add(c.Account, -1)
 		var fetched window
 		p.whenAdmitted(c.Account, c.Group, func() { fetched = q.fetchWindow(ctx, &c, limits) })
+		// The consumer takes the rest of this queue with its next read, so the window needs no budget.
+		// A group that goes through many short queues would otherwise use the budget up, and then get
+		// windows of only a few records.
+		if fetched.isLast && fetched.records <= c.Count {
+			fetched.bytes = 0
+		}
 
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.bytes += fetched.bytes - limits.bytes
+		p.finished.Add(fetched.countIfLast() - s.newest.countIfLast())
 		s.previous = s.newest
 		s.newest = fetched
 		s.fetchedAt = time.Now()

@@ -20,6 +20,13 @@ type window struct {
 
 func (w window) has(offset message.QueueOffset) bool { return w.from <= offset && offset < w.end }
 
+func (w window) countIfLast() int64 {
+	if w.isLast {
+		return 1
+	}
+	return 0
+}
+
 // fetchWindow brings the records from limits.from on into the page cache, up to limits.records and
 // limits.bytes. The result includes the first offset even if that cannot be read, so that the
 // consumer goes on to meet the error.
@@ -65,7 +72,9 @@ func (t *Table) fetchPlaces(ctx context.Context, places []Place) (fetched int) {
 }
 
 func (t *Table) prefetchRecords(ctx context.Context, records []commitlog.Range, costMax int64) (fetched int, cost int64) {
-	readers := max(int(t.prefetcher.streamCount.Load()), 1)
+	// A stream that has reached the end of its queue needs no more blocks. If it counted, a group
+	// that goes through many short queues would read whole blocks that no other reader wants.
+	readers := max(int(t.prefetcher.streamCount.Load()-t.prefetcher.finished.Load()), 1)
 	return t.log.Prefetch(ctx, records, readers, costMax)
 }
 
