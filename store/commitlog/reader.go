@@ -125,7 +125,8 @@ func (r *Reader) ReadBlock(end message.PhyOffset) error {
 	// End the block before the next known corrupt range. A record with a corrupt header would parse
 	// like a valid record, and be returned.
 	segment := message.PhyOffset(r.opts.SegmentBytes)
-	stop := min(end, r.at-r.at%segment+segment)
+	fileEnd := r.at - r.at%segment + segment
+	stop := min(end, fileEnd)
 	if corrupt, ok := r.nextCorrupt(); ok {
 		if corrupt.Phy <= r.at {
 			r.at = corrupt.Phy + message.PhyOffset(corrupt.Bytes)
@@ -147,9 +148,15 @@ func (r *Reader) ReadBlock(end message.PhyOffset) error {
 		r.rest = block
 		return nil
 	}
-	// The bytes here are an end-of-file mark or cannot be parsed. Nothing then says where the next
-	// record is, so skip to the next known boundary: the end of the file, a corrupt range, or end.
-	if err != message.ErrBlank && r.Unreadable != nil {
+	// Skip all the padding after an end-of-file mark, even past end. A slave can acknowledge an offset
+	// inside the padding, and the next read would take its zeros for corruption.
+	if err == message.ErrBlank {
+		r.at = fileEnd
+		return nil
+	}
+	// The bytes here cannot be parsed. Nothing then says where the next record is, so skip to the
+	// next known boundary: the end of the file, a corrupt range, or end.
+	if r.Unreadable != nil {
 		r.Unreadable(r.at, stop)
 	}
 	r.at = stop

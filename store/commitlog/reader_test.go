@@ -103,6 +103,21 @@ func TestReaderSkipsGapsAndFileEnds(t *testing.T) {
 	}
 }
 
+// A slave can acknowledge an offset in the padding of a file, which is then the confirmed end.
+func TestReaderTakesNoPaddingForCorruption(t *testing.T) {
+	l := new(fakeLog)
+	first := l.record(200)
+	inPadding := l.end() + 100
+	l.endFile()
+	second := l.record(200)
+	r := l.reader(0)
+	r.Unreadable = func(from, to message.PhyOffset) { t.Errorf("skipped %d to %d as unreadable", from, to) }
+	if !r.Next(inPadding) || r.View.PhyOffset != first || r.Next(inPadding) {
+		t.Fatalf("the reader is at %d, and should have returned only the record at %d", r.Offset(), first)
+	}
+	wantRecords(t, r, l.end(), second)
+}
+
 func TestReaderReadsOnlyTheLargeRecord(t *testing.T) {
 	l := new(fakeLog)
 	want := []message.PhyOffset{l.record(200), l.record(2000), l.record(200), l.record(1500), l.record(300)}
