@@ -189,6 +189,8 @@ type osFile struct {
 	// memory.
 	probe     []byte
 	probeOnce sync.Once
+
+	forCopies atomic.Pointer[[]byte] // see CopyCached
 }
 
 // probeMappings counts the files that have an osFile.probe.
@@ -347,6 +349,7 @@ func (o *osFile) Map(length int64) (Mapping, error) {
 }
 
 func (o *osFile) Close() error {
+	defer o.unmapForCopies()
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.closed = true

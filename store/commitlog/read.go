@@ -47,7 +47,7 @@ func (l *CommitLog) ReadAt(buf []byte, phy message.PhyOffset) (int, error) {
 // readFile reads from one file, through its own descriptor if it has one.
 func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 	if v := f.view.Load(); v != nil {
-		n, err := v.file.ReadAt(buf, at)
+		n, err := l.copyOrRead(f, v.file, buf, at)
 		if n == len(buf) {
 			return nil
 		}
@@ -61,11 +61,23 @@ func (l *CommitLog) readFile(f *mappedFile, buf []byte, at int64) error {
 		return err
 	}
 	defer l.fdCache.Release(open)
-	n, err := open.File.ReadAt(buf, at)
+	n, err := l.copyOrRead(f, open.File, buf, at)
 	if n == len(buf) {
 		return nil
 	}
 	return readFailed(f, at, err)
+}
+
+// copyOrRead is file.ReadAt, where file is a descriptor of f. It saves the system call for a small
+// record in the page cache. A filter looks at every record of a backlog, and those calls would cost
+// more than all the rest.
+func (l *CommitLog) copyOrRead(f *mappedFile, file sysio.File, buf []byte, at int64) (int, error) {
+	from := f.start + message.PhyOffset(at)
+	isSmall := len(buf) <= RecordFirstBytes
+	if isSmall && l.residency.remembers(Range{from, from + message.PhyOffset(len(buf))}) && sysio.CopyCached(file, buf, at) {
+		return len(buf), nil
+	}
+	return file.ReadAt(buf, at)
 }
 
 // acquire returns a descriptor of f from the cache. The caller releases it.

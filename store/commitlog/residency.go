@@ -52,6 +52,9 @@ func (t *residency) covers(r Range, askKernel func(Range) bool) bool {
 	return true
 }
 
+// remembers reports whether r was recently found in the page cache.
+func (t *residency) remembers(r Range) bool { return t.covers(r, func(Range) bool { return false }) }
+
 // IsResident reports whether a hot range [from, to) is in memory, and is safe on an event loop. A
 // fault on an evicted page would block the loop. Only what was written in the last one or two
 // seconds is trusted without asking: the end of a quiet log can be hours old.

@@ -25,7 +25,9 @@ func (e *Expression) Cost(size int) int {
 
 // evaluation holds the properties that an expression names. The encoded properties are read once,
 // and each is converted at most once per type, however often the expression uses it.
-type evaluation [NamesMax]struct {
+type evaluation []property
+
+type property struct {
 	text         string // empty if the property is missing
 	long, double conversion
 }
@@ -36,7 +38,16 @@ type conversion struct {
 }
 
 func (e *Expression) evaluate(properties []byte) value {
-	var state evaluation
+	// Clearing room for NamesMax properties would take as long as evaluating a usual expression.
+	if len(e.slots) <= usualNames {
+		return e.evaluateIn(make(evaluation, usualNames), properties)
+	}
+	return e.evaluateIn(make(evaluation, NamesMax), properties)
+}
+
+const usualNames = 8
+
+func (e *Expression) evaluateIn(state evaluation, properties []byte) value {
 	for it := message.Properties(properties); ; {
 		name, text, ok := it.Next()
 		if !ok {
@@ -48,7 +59,7 @@ func (e *Expression) evaluate(properties []byte) value {
 	}
 }
 
-func (s *evaluation) eval(n *node) value {
+func (s evaluation) eval(n *node) value {
 	switch n.op {
 	case opConstant:
 		return n.value
@@ -120,7 +131,7 @@ func combine(left, right value, decisive bool) value {
 }
 
 // search is FALSE for an empty pattern or a missing property, even if it is negated.
-func (s *evaluation) search(n *node) value {
+func (s evaluation) search(n *node) value {
 	pattern := n.value.text
 	if pattern == "" {
 		return boolean(false)
@@ -140,7 +151,7 @@ func (s *evaluation) search(n *node) value {
 }
 
 // equal is not symmetric, for null and for booleans.
-func (s *evaluation) equal(a, b value) value {
+func (s evaluation) equal(a, b value) value {
 	switch {
 	case b.kind == kindError:
 		return b
@@ -160,7 +171,7 @@ func (s *evaluation) equal(a, b value) value {
 	return s.compare(a, b, equal)
 }
 
-func (s *evaluation) order(a value, right *node, accepts outcomes) value {
+func (s evaluation) order(a value, right *node, accepts outcomes) value {
 	b := s.eval(right)
 	if b.kind == kindNull || b.kind == kindError {
 		return b
@@ -169,7 +180,7 @@ func (s *evaluation) order(a value, right *node, accepts outcomes) value {
 }
 
 // compare takes numbers and strings.
-func (s *evaluation) compare(a, b value, accepts outcomes) value {
+func (s evaluation) compare(a, b value, accepts outcomes) value {
 	to := kindDouble
 	if a.kind.isNumber() {
 		to = a.kind
@@ -183,7 +194,7 @@ func (s *evaluation) compare(a, b value, accepts outcomes) value {
 }
 
 // number converts a string to a kind of number, and leaves a number unchanged.
-func (s *evaluation) number(v value, to kind) value {
+func (s evaluation) number(v value, to kind) value {
 	if v.kind.isNumber() {
 		return v
 	}
