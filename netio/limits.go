@@ -219,8 +219,8 @@ var (
 	// Otherwise one read full of pulls could produce gigabytes of responses.
 	outFlushBytes = shrink.Limit("netio.outFlushBytes", 256<<10, 512)
 
-	// CopiedBytesMax is the largest response that is copied to Conn.Out; see Conn.Borrow. Up to this
-	// size a copy is cheaper than a vectored write.
+	// CopiedBytesMax is the largest response that is copied to Conn.Out; see Conn.Borrow. Up to
+	// this size a copy is cheaper than a vectored write.
 	CopiedBytesMax = shrink.Limit("netio.CopiedBytesMax", 32<<10, 256)
 
 	// borrowedBytesMin is the size below which copying a body is cheaper than a separate iovec.

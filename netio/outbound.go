@@ -395,8 +395,8 @@ func (l *Loop) takeOut() *buffer.Buffer {
 }
 
 func (l *Loop) keepOut(b *buffer.Buffer) {
-	// Keep a single large buffer. Without it, a consumer that gets hundreds of KiB in each iteration
-	// would make Out grow, and so allocate, every time.
+	// Keep a single large buffer. Without it, a consumer that gets hundreds of KiB in each
+	// iteration would make Out grow, and so allocate, every time.
 	isLarge := func(b *buffer.Buffer) bool { return cap(b.B) > outKeepBytes }
 	isSurplus := isLarge(b) && (cap(b.B) > largeOutKeepBytes || slices.ContainsFunc(l.outFree, isLarge))
 	if isSurplus || len(l.outFree) >= outKeepMax {

@@ -63,7 +63,8 @@ func (s *Service) BatchBytes() int {
 //
 // hot: 0 allocs in NonBlocking mode.
 func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
-	// Parsing a filter can take too long for an event loop, and it is Prepare that reports an error.
+	// Parsing a filter can take too long for an event loop, and it is Prepare that reports an
+	// error.
 	if r.pending != nil || !r.filter.Parsed() || r.filter.Parse() != nil {
 		return store.ErrWouldBlock
 	}

@@ -62,8 +62,8 @@ func parseFailed(reason string) *wire.Error {
 	return wire.NewError(wire.ResponseSubscriptionParseFailed, "parse the consumer's subscription failed: "+reason)
 }
 
-// IsSQL reports whether the matcher is an SQL92 expression. Such a matcher passes every tags code. An
-// event loop may call its MatchProperties only once it is Parsed, and within LoopCostMax.
+// IsSQL reports whether the matcher is an SQL92 expression. Such a matcher passes every tags code.
+// An event loop may call its MatchProperties only once it is Parsed, and within LoopCostMax.
 func (m *Matcher) IsSQL() bool { return m.sql != nil }
 
 // Parsed reports whether Parse returns at once.

@@ -11,8 +11,8 @@ const (
 	// fetchPoll is how often, in milliseconds, a pop or a retry that waits for the tier or for
 	// memory looks again.
 	fetchPoll = 100
-	// diskWaitsMax is how many queues a search leaves waiting for the disk before it tries only those
-	// with recent messages.
+	// diskWaitsMax is how many queues a search leaves waiting for the disk before it tries only
+	// those with recent messages.
 	diskWaitsMax = 8
 	// catchUpTime is for how long after a wait for the disk a group reads its queues in order.
 	catchUpTime message.Millis = 1000
@@ -77,8 +77,9 @@ const (
 	deliveryBytes     = 128
 	heldBytes         = 1 << 10
 
-	// unchargedBytesMax is by how much the ledger's figure for a subscription may be off. A delivery
-	// that is soon acknowledged then does not take the ledger's lock, which all event loops share.
+	// unchargedBytesMax is by how much the ledger's figure for a subscription may be off. A
+	// delivery that is soon acknowledged then does not take the ledger's lock, which all event
+	// loops share.
 	unchargedBytesMax = 8 * deliveryBytes
 
 	// supersededMax is the size of each of the two maps in which Service.superseded remembers the

@@ -101,8 +101,8 @@ func (s *Service) lockFor(key subKey, mode store.ReadMode) (*subscription, *wire
 		return nil, nil
 	}
 	// An event loop must not wait for mu, whose holder may be a worker that waits for the disk. It
-	// does wait for another loop, which is done within microseconds. Passing the request to a worker
-	// would take longer, and that worker would then keep further loops from getting mu.
+	// does wait for another loop, which is done within microseconds. Passing the request to a
+	// worker would take longer, and that worker would then keep further loops from getting mu.
 	sub.loopMu.Lock()
 	if !sub.mu.TryLock() {
 		sub.loopMu.Unlock()

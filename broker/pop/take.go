@@ -49,8 +49,7 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 
 	switch {
 	case p.mode == store.NonBlocking && p.filterCost > filter.LoopCostMax:
-		p.res.dropLast()
-		return p.leave(store.ErrWouldBlock), nil
+		return p.dropUnreadable(store.ErrWouldBlock), nil
 	case fresh && !p.sub.selects(r, q.retry, &m.View): // a repeated message was selected before
 		p.res.dropLast()
 		return skipped, nil
@@ -58,27 +57,14 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 		p.found = true
 		return left, nil
 	case r.AttemptsMax > 0 && m.ReconsumeTimes >= r.AttemptsMax && !strings.HasPrefix(r.Topic, wire.DLQPrefix):
-		if p.mode == store.NonBlocking { // the dead letter topic may have to be created
-			p.res.dropLast()
-			return p.leave(store.ErrWouldBlock), nil
-		}
-		if got := p.load(m); got != taken {
-			return got, nil
-		}
-		err := p.sub.deadLetter(&m.View, m.ReconsumeTimes)
-		size := len(m.Record)
-		p.res.dropLast()
-		if err != nil {
-			return left, err
-		}
-		p.countDeadLetter(size)
+		got, err := p.moveToDeadLetters(m)
 		// Log that the message was skipped. A filter's skip needs no record, but here a restart
 		// would read the message again and store a second dead letter. If the message already has a
 		// delivery, search.repeat logs an ack instead.
-		if fresh {
+		if got == skipped && fresh {
 			p.w.entries = append(p.w.entries, q.entry(opSkip, offset+1))
 		}
-		return skipped, nil
+		return got, err
 	}
 
 	// The entry has everything that a restart needs to accept the handle and to retry on time.
@@ -101,6 +87,23 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	m.Handle = Handle{Retry: q.retry, Ordered: r.Ordered, QueueID: q.id, Offset: offset, PopTime: e.popTime, Invisible: e.invisible}
 	p.w.entries = append(p.w.entries, e)
 	return taken, nil
+}
+
+// moveToDeadLetters takes m, which has used its attempts, out of the result, and stores it in the
+// dead letter queue.
+func (p *search) moveToDeadLetters(m *Message) (outcome, *wire.Error) {
+	if p.mode == store.NonBlocking { // the dead letter topic may have to be created
+		return p.dropUnreadable(store.ErrWouldBlock), nil
+	}
+	if got := p.load(m); got != taken {
+		return got, nil
+	}
+	defer p.res.dropLast()
+	if err := p.sub.deadLetter(&m.View, m.ReconsumeTimes); err != nil {
+		return left, err
+	}
+	p.countDeadLetter(len(m.Record))
+	return skipped, nil
 }
 
 // countDeadLetter counts a message that a pop has moved to the dead letter queue. It ends the
@@ -165,7 +168,8 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	}
 
 	size := int(min(max(int64(u.Size), 0), p.sub.s.o.Store.SegmentBytes())) // a corrupt unit can claim any size
-	if p.full = !p.fits(size); p.full {
+	p.full = !p.fits(size)
+	if p.full {
 		return nil, left
 	}
 

@@ -148,8 +148,8 @@ func (r *Reader) ReadBlock(end message.PhyOffset) error {
 		r.rest = block
 		return nil
 	}
-	// Skip all the padding after an end-of-file mark, even past end. A slave can acknowledge an offset
-	// inside the padding, and the next read would take its zeros for corruption.
+	// Skip all the padding after an end-of-file mark, even past end. A slave can acknowledge an
+	// offset inside the padding, and the next read would take its zeros for corruption.
 	if err == message.ErrBlank {
 		r.at = fileEnd
 		return nil

@@ -281,9 +281,9 @@ func (p *prefetcher) start(s *stream, c Consumer, q *Queue, limits window) {
 		defer p.fetches.Add(c.Account, -1)
 		var fetched window
 		p.whenAdmitted(c.Account, c.Group, func() { fetched = q.fetchWindow(ctx, &c, limits) })
-		// The consumer takes the rest of this queue with its next read, so the window needs no budget.
-		// A group that goes through many short queues would otherwise use the budget up, and then get
-		// windows of only a few records.
+		// The consumer takes the rest of this queue with its next read, so the window needs no
+		// budget. A group that goes through many short queues would otherwise use the budget up,
+		// and then get windows of only a few records.
 		if fetched.isLast && fetched.records <= c.Count {
 			fetched.bytes = 0
 		}

@@ -74,10 +74,10 @@ const (
 	// loop confirms that the client reads.
 	jobsPostedMax = 256 << 10
 
-	// unsentBytesMax is the size of the results of pulls and pops that a lane's workers have read and
-	// the loops have yet to write, at which those workers pause. Reading is faster than sending, so
-	// the results would otherwise pile up in memory. The limit is lower with a small outbound
-	// budget, which must have room for all these results; see netio.Conn.ResponseBytesMax.
+	// unsentBytesMax is the size of the results of pulls and pops that a lane's workers have read
+	// and the loops have yet to write, at which those workers pause. Reading is faster than
+	// sending, so the results would otherwise pile up in memory. The limit is lower with a small
+	// outbound budget, which must have room for all these results; see netio.Conn.ResponseBytesMax.
 	unsentBytesMax = 8 << 20
 
 	// brokerWorkersAuto is the default number of workers in LaneBroker. One that creates a topic

@@ -123,8 +123,8 @@ func (r *receiver) encodeOffLoop() {
 		return
 	}
 
-	// The first piece has the views of the pop, which must not wait for a client. So it cannot use a
-	// control worker, which pauses the jobs of a connection whose client does not read.
+	// The first piece has the views of the pop, which must not wait for a client. So it cannot use
+	// a control worker, which pauses the jobs of a connection whose client does not read.
 	nc, size := c.conn.front.Net, r.recordBytes
 	nc.Reserve(size)
 	c.onGoroutine(0, work, func(err error) {
@@ -160,8 +160,8 @@ func (r *receiver) sendPiece(piece []encodedMessage) {
 		stream.Send(receivedOK)
 	}
 	c.conn.front.Net.Borrow(r.recordBytes)
-	// A failed write closes the call within Send. receiver.closed has then released the records, and
-	// given the messages back.
+	// A failed write closes the call within Send. receiver.closed has then released the records,
+	// and given the messages back.
 	for i := 0; i < len(piece) && !c.isDone(); i++ {
 		stream.SendWithBody(piece[i].head, piece[i].body)
 	}

@@ -61,8 +61,8 @@ func TestHeldSQLPull(t *testing.T) {
 	})
 }
 
-// A pull examines a few messages at a time if the filter is expensive. The size of their bodies does
-// not count, since a filter does not touch those.
+// A pull examines a few messages at a time if the filter is expensive. The size of their bodies
+// does not count, since a filter does not touch those.
 func TestSQLPullWorkIsBounded(t *testing.T) {
 	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=16777216", PropertyFilter))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
