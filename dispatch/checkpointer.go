@@ -1,12 +1,13 @@
 package dispatch
 
 import (
+	"context"
 	"errors"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -68,12 +69,9 @@ type Checkpointer struct {
 	parked atomic.Bool
 	_      [cacheLinePad]byte
 
-	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
-	pace     atomic.Pointer[CheckpointPace]
-	stopping chan struct{}
-	stopOnce sync.Once
-	done     chan struct{}
-	started  bool
+	wake  chan struct{} // capacity 1; written by the goroutine that clears parked
+	pace  atomic.Pointer[CheckpointPace]
+	loops *loop.Group
 
 	saved     atomic.Int64 // offset of the last saved mark
 	failure   atomic.Pointer[error]
@@ -99,8 +97,7 @@ func NewCheckpointer(d *Dispatcher, files QueueFiles, opts CheckpointerOptions) 
 		opts:       opts,
 		logger:     opts.Logger,
 		wake:       make(chan struct{}, 1),
-		stopping:   make(chan struct{}),
-		done:       make(chan struct{}),
+		loops:      loop.NewGroup(context.Background()),
 		waiting:    Mark{Newest: NoRecord},
 	}
 	c.Configure(opts.CheckpointPace)
@@ -120,19 +117,15 @@ func (c *Checkpointer) Configure(p CheckpointPace) {
 // Start starts the checkpointer, treating all earlier units as unsynced. Call it once, after
 // Dispatcher.Start.
 func (c *Checkpointer) Start() {
-	c.started = true
 	c.saved.Store(int64(c.dispatcher.LowWater()))
 	c.dirty.Store(true)
-	go c.run()
+	c.loops.Go(c.run)
 }
 
 // Stop runs a final thorough pass. Call it after Dispatcher.Stop. The shutdown is clean only if it
 // returns nil.
 func (c *Checkpointer) Stop() error {
-	c.stopOnce.Do(func() { close(c.stopping) })
-	if c.started {
-		<-c.done
-	}
+	c.loops.Stop()
 	return c.Err()
 }
 
@@ -171,11 +164,10 @@ func (c *Checkpointer) dirtied() {
 	}
 }
 
-func (c *Checkpointer) run() {
-	defer close(c.done)
+func (c *Checkpointer) run(ctx context.Context) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for c.sleep(timer) {
+	for c.sleep(ctx, timer) {
 		// Clear the flag before the pass, so that units which are appended during the pass trigger
 		// another pass.
 		if c.dirty.Swap(false) {
@@ -191,20 +183,15 @@ func (c *Checkpointer) run() {
 }
 
 // sleep waits until a pass is due. It returns false when stopping.
-func (c *Checkpointer) sleep(timer *time.Timer) bool {
+func (c *Checkpointer) sleep(ctx context.Context, timer *time.Timer) bool {
 	for {
 		if c.failure.Load() != nil {
-			<-c.stopping
+			<-ctx.Done()
 			return false
 		}
 		if c.dirty.Load() || c.waiting.Newest != NoRecord {
 			timer.Reset(c.pace.Load().Interval)
-			select {
-			case <-timer.C:
-				return true
-			case <-c.stopping:
-				return false
-			}
+			return loop.Wait(ctx, timer.C)
 		}
 		// There are no new units. Queues that earlier passes have skipped, for having too few dirty
 		// pages, still need the timer for the next thorough pass.
@@ -225,7 +212,7 @@ func (c *Checkpointer) sleep(timer *time.Timer) bool {
 		case <-expired:
 			c.unpark()
 			return true
-		case <-c.stopping:
+		case <-ctx.Done():
 			return false
 		}
 	}

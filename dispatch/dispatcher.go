@@ -2,6 +2,7 @@ package dispatch
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -82,10 +83,10 @@ type Dispatcher struct {
 	behind, behindSince atomic.Int64
 	_                   [cacheLinePad]byte
 
-	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
-	stopping atomic.Bool   // drain up to Confirmed, then exit
-	quit     chan struct{} // closed to exit immediately
-	quitOnce sync.Once
+	wake     chan struct{}   // capacity 1; written by the goroutine that clears parked
+	stopping atomic.Bool     // drain up to Confirmed, then exit
+	quit     context.Context // ends to exit immediately
+	quitNow  context.CancelFunc
 	done     chan struct{} // closed when reader and shards have ended
 	started  bool
 
@@ -108,9 +109,9 @@ func New(opts Options) *Dispatcher {
 		logger:   opts.Logger,
 		progress: newProgress(opts.Shards),
 		wake:     make(chan struct{}, 1),
-		quit:     make(chan struct{}),
 		done:     make(chan struct{}),
 	}
+	d.quit, d.quitNow = context.WithCancel(context.Background())
 	if d.log == nil {
 		d.log = opts.Store
 	}
@@ -243,7 +244,7 @@ func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {
 
 // abort makes all goroutines exit without draining.
 func (d *Dispatcher) abort() {
-	d.quitOnce.Do(func() { close(d.quit) })
+	d.quitNow()
 	d.Wake()
 }
 

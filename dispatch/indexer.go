@@ -1,12 +1,14 @@
 package dispatch
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/store"
@@ -46,8 +48,7 @@ type Indexer struct {
 
 	wake     chan struct{} // capacity 1; written by the goroutine that clears parked
 	stopping atomic.Bool   // drain up to LowWater, then exit
-	quit     chan struct{} // closed to exit immediately
-	quitOnce sync.Once
+	loops    *loop.Group   // stopped to exit immediately
 	stopped  chan struct{} // closed by Stop: ends pauses and sleeps
 	stopOnce sync.Once
 	done     chan struct{}
@@ -82,7 +83,7 @@ func NewIndexer(d *Dispatcher, index KeyIndex, opts IndexerOptions) *Indexer {
 	}
 	x := &Indexer{
 		d: d, index: index, opts: opts, logger: d.logger,
-		wake: make(chan struct{}, 1), quit: make(chan struct{}), stopped: make(chan struct{}), done: make(chan struct{}),
+		wake: make(chan struct{}, 1), loops: loop.NewGroup(context.Background()), stopped: make(chan struct{}), done: make(chan struct{}),
 		batch: make([]store.IndexRecord, 0, indexBatchMax),
 	}
 	x.mark.Store(-1)
@@ -99,7 +100,7 @@ func (x *Indexer) Start() {
 		Corrupt:      x.d.opts.Store.Recovery().Corrupt,
 	}, 0)
 	x.lastFlush = time.Now()
-	go x.run()
+	x.loops.Go(x.run)
 }
 
 // Stop drains the dispatched records until the deadline and reports whether the index is complete
@@ -115,9 +116,8 @@ func (x *Indexer) Stop(deadline time.Time) (complete bool) {
 	select {
 	case <-x.done:
 	case <-time.After(time.Until(deadline)):
-		x.quitOnce.Do(func() { close(x.quit) })
-		// This wait is short. The indexer sees quit after at most one block or one sync.
-		<-x.done
+		// This wait is short. The indexer sees the stop after at most one block or one sync.
+		x.loops.Stop()
 	}
 	return x.Err() == nil && x.LagBytes() == 0 && x.Mark() >= 0
 }
@@ -166,14 +166,14 @@ func (x *Indexer) advanced() {
 	}
 }
 
-func (x *Indexer) run() {
+func (x *Indexer) run(context.Context) {
 	defer close(x.done)
 	if !x.recover() {
 		return
 	}
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
-	for !x.quitting() {
+	for !x.loops.Stopping() {
 		// Load stopping before LowWater. If it is set, low then covers everything that was
 		// dispatched before Stop.
 		stopping := x.stopping.Load()
@@ -211,7 +211,7 @@ func (x *Indexer) recover() bool {
 	began := time.Now()
 	for {
 		x.busy.Begin()
-		at, err := x.index.Recover(x.quitting)
+		at, err := x.index.Recover(x.loops.Stopping)
 		if err == nil {
 			x.at = at
 			x.mark.Store(int64(at))
@@ -394,7 +394,7 @@ func (x *Indexer) park(seen message.PhyOffset, timer *time.Timer) {
 	case <-x.wake:
 	case <-due:
 		x.unpark()
-	case <-x.quit:
+	case <-x.loops.Context().Done():
 	}
 }
 
@@ -402,14 +402,5 @@ func (x *Indexer) park(seen message.PhyOffset, timer *time.Timer) {
 func (x *Indexer) unpark() {
 	if !x.parked.CompareAndSwap(true, false) {
 		<-x.wake
-	}
-}
-
-func (x *Indexer) quitting() bool {
-	select {
-	case <-x.quit:
-		return true
-	default:
-		return false
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/commitlog"
@@ -366,7 +367,7 @@ func (r *reader) awaitBatch() bool {
 		r.opened(r.starved, b)
 		r.starved = -1
 		return true
-	case <-r.d.quit:
+	case <-r.d.quit.Done():
 		return false
 	}
 }
@@ -474,21 +475,7 @@ func (r *reader) pread(pos message.PhyOffset, n int) ([]byte, error) {
 	}
 }
 
-func (r *reader) quitting() bool {
-	select {
-	case <-r.d.quit:
-		return true
-	default:
-		return false
-	}
-}
+func (r *reader) quitting() bool { return r.d.quit.Err() != nil }
 
 // pause sleeps for t. It returns false if the dispatcher is exiting.
-func (d *Dispatcher) pause(t time.Duration) bool {
-	select {
-	case <-time.After(t):
-		return true
-	case <-d.quit:
-		return false
-	}
-}
+func (d *Dispatcher) pause(t time.Duration) bool { return loop.Sleep(d.quit, t) }

@@ -317,7 +317,7 @@ func TestStop(t *testing.T) {
 		}
 		b.log.confirm(b.log.end())
 		b.Start(0)
-		go func() { <-b.quit; close(b.arrivalChecker.hold) }() // not before Stop has given up
+		go func() { <-b.quit.Done(); close(b.arrivalChecker.hold) }() // not before Stop has given up
 		if b.Stop(time.Now().Add(10 * time.Millisecond)) {
 			t.Fatal("drained?")
 		}

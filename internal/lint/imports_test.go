@@ -55,7 +55,7 @@ var trees = map[string]tree{
 	"internal/sysio":      {layers: []string{".", "faultfs memnet"}},
 	"internal/testutil":   {imports: "internal/sysio internal/sysio/memnet", layers: []string{". browser gotest overlay plant"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
-	"dispatch":            {imports: "internal/message internal/shrink internal/stagetime store store/commitlog"},
+	"dispatch":            {imports: "internal/loop internal/message internal/shrink internal/stagetime store store/commitlog"},
 	"wire": {imports: "internal/message internal/sysio internal/tlsconfig",
 		layers: []string{".", "client wiretest", "wiretest/differential"}},
 	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",

@@ -9,8 +9,8 @@
 //	})
 //	defer s.loops.Stop()
 //
-// The packages on the path of every message (netio, flush, dispatch and commitlog) park their
-// goroutines with measured code of their own.
+// The goroutines that every message passes (in netio, flush and dispatch) park with measured code
+// of their own.
 package loop
 
 import (

@@ -1,6 +1,7 @@
 package commitlog
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
@@ -24,9 +26,8 @@ import (
 // diskSpaceWarningLevelRatio, and appends fail once the allocated space is used up.
 type allocator struct {
 	l      *CommitLog
-	wakeup chan struct{} // capacity 1
-	quit   chan struct{}
-	done   chan struct{}
+	wakeup loop.Signal
+	loops  *loop.Group
 
 	origin message.PhyOffset // the write offset at start-up
 	needed atomic.Int64      // the furthest log offset that an append has waited for, even in vain
@@ -39,8 +40,7 @@ type allocator struct {
 }
 
 func newAllocator(l *CommitLog) *allocator {
-	return &allocator{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}),
-		changed: make(chan struct{})}
+	return &allocator{l: l, wakeup: loop.NewSignal(), loops: loop.NewGroup(context.Background()), changed: make(chan struct{})}
 }
 
 // wake never blocks. It disarms allocateAt until the allocator has run.
@@ -48,10 +48,7 @@ func newAllocator(l *CommitLog) *allocator {
 // hot: once per quarter of the lead
 func (a *allocator) wake() {
 	a.l.allocateAt.Store(disarmed)
-	select {
-	case a.wakeup <- struct{}{}:
-	default:
-	}
+	a.wakeup.Notify()
 }
 
 // disarmed is a value for prefaultAt and allocateAt that no append reaches.
@@ -78,21 +75,15 @@ func (a *allocator) wait(changed chan struct{}) error {
 	select {
 	case <-changed:
 		return nil
-	case <-a.quit:
+	case <-a.loops.Context().Done():
 		return base.ErrShutdown
 	case <-timer.C:
 		return base.ErrNotReady
 	}
 }
 
-func (a *allocator) run() {
-	defer close(a.done)
-	for {
-		select {
-		case <-a.quit:
-			return
-		case <-a.wakeup:
-		}
+func (a *allocator) run(ctx context.Context) {
+	for loop.Wait(ctx, a.wakeup) {
 		a.work()
 	}
 }
@@ -111,11 +102,6 @@ func (a *allocator) work() {
 		a.l.logger.Info("commitlog preallocation resumed")
 	}
 	a.syncDir()
-}
-
-func (a *allocator) stop() {
-	close(a.quit)
-	<-a.done
 }
 
 // prime allocates space for the first appends before the goroutine starts.
@@ -171,10 +157,8 @@ func (a *allocator) fill() error {
 	want := max(wrote+lead, message.PhyOffset(a.needed.Load()))
 	end := a.allocatedEnd(wrote)
 	for ; end < want; end = a.allocatedEnd(l.Wrote()) {
-		select {
-		case <-a.quit:
+		if a.loops.Stopping() {
 			return nil
-		default:
 		}
 		if err := a.extend(end, want); err != nil {
 			return err

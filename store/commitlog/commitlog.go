@@ -191,7 +191,7 @@ func (l *CommitLog) Prime() {
 
 // Start starts the background goroutines.
 func (l *CommitLog) Start() {
-	go l.alloc.run()
+	l.alloc.loops.Go(l.alloc.run)
 	l.alloc.wake()
 	l.prefault.start()
 	l.prewrite.start()
@@ -208,8 +208,8 @@ func (l *CommitLog) RejectAppends() {
 // Stop rejects further appends and waits for the background goroutines to exit.
 func (l *CommitLog) Stop() {
 	l.RejectAppends()
-	l.alloc.stop()
-	l.prefault.stop()
+	l.alloc.loops.Stop()
+	l.prefault.loops.Stop()
 	l.prewrite.stop()
 	// Taking the lock waits for an append that had already passed its check of the gate.
 	l.mu.Lock()

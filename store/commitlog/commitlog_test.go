@@ -69,7 +69,7 @@ func TestLeftoverOfFailedCreate(t *testing.T) {
 			fsys := faultfs.New()
 			set := storetest.Settings("/s")
 			l := openLog(t, fsys, set)
-			l.alloc.stop()
+			l.alloc.loops.Stop()
 			orphan := l.files.Load().last().end()
 			path := "/s/commitlog/" + format.FileName(int64(orphan))
 			unmap := fsys.Inject(faultfs.Fault{Op: faultfs.OpMap | faultfs.OpRemove, Path: path})
@@ -89,7 +89,7 @@ func TestLeftoverOfFailedCreate(t *testing.T) {
 			}
 			_, err := datadir.Inspect(fsys.Kill(), set)
 			l.alloc = newAllocator(l) // the cleanup stops it again
-			go l.alloc.run()
+			l.alloc.loops.Go(l.alloc.run)
 			if err != nil {
 				t.Errorf("the next start refuses the directory: %v", err)
 			}

@@ -1,9 +1,11 @@
 package commitlog
 
 import (
+	"context"
 	"sync"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 )
@@ -17,9 +19,8 @@ import (
 type prefaulter struct {
 	l       *CommitLog
 	workers int
-	wakeup  chan struct{} // capacity 1
-	quit    chan struct{}
-	running sync.WaitGroup
+	wakeup  loop.Signal
+	loops   *loop.Group
 
 	mu sync.Mutex // guards the next two; leaf
 	// claimed is the end of the window. The pages before it are populated, or a worker is at it.
@@ -34,7 +35,7 @@ type pageRange struct {
 }
 
 func newPrefaulter(l *CommitLog) *prefaulter {
-	return &prefaulter{l: l, workers: max(l.set.Prefaulters, 1), wakeup: make(chan struct{}, 1), quit: make(chan struct{})}
+	return &prefaulter{l: l, workers: max(l.set.Prefaulters, 1), wakeup: loop.NewSignal(), loops: loop.NewGroup(context.Background())}
 }
 
 // wake never blocks.
@@ -42,10 +43,7 @@ func newPrefaulter(l *CommitLog) *prefaulter {
 // hot: once per prefaultEveryBytes
 func (p *prefaulter) wake() {
 	p.l.prefaultAt.Store(disarmed)
-	select {
-	case p.wakeup <- struct{}{}:
-	default:
-	}
+	p.wakeup.Notify()
 }
 
 // allocationGrew extends a window that had reached the end of the allocated space.
@@ -53,18 +51,13 @@ func (p *prefaulter) allocationGrew() { p.wake() }
 
 func (p *prefaulter) start() {
 	for range p.workers {
-		p.running.Go(p.run)
+		p.loops.Go(p.run)
 	}
 	p.wake()
 }
 
-func (p *prefaulter) run() {
-	for {
-		select {
-		case <-p.quit:
-			return
-		case <-p.wakeup:
-		}
+func (p *prefaulter) run(ctx context.Context) {
+	for loop.Wait(ctx, p.wakeup) {
 		p.work()
 	}
 }
@@ -76,10 +69,8 @@ func (p *prefaulter) prime() { p.populate(p.claim(prefaultStepBytes)) }
 func (p *prefaulter) work() {
 	l := p.l
 	for {
-		select {
-		case <-p.quit:
+		if p.loops.Stopping() {
 			return
-		default:
 		}
 		if !p.populate(p.claim(prefaultStripeBytes)) {
 			break
@@ -149,11 +140,6 @@ func (p *prefaulter) populate(r pageRange) bool {
 		p.mu.Unlock()
 	}
 	return r.n > 0
-}
-
-func (p *prefaulter) stop() {
-	close(p.quit)
-	p.running.Wait()
 }
 
 // AddStageTimes adds the latencies of append lock contention and of prefault steps to the

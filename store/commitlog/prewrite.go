@@ -1,10 +1,12 @@
 package commitlog
 
 import (
+	"context"
 	"fmt"
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/internal/base"
@@ -27,9 +29,8 @@ import (
 // A nil *prewriter does nothing.
 type prewriter struct {
 	l      *CommitLog
-	wakeup chan struct{} // capacity 1
-	quit   chan struct{}
-	done   chan struct{}
+	wakeup loop.Signal
+	loops  *loop.Group
 
 	ahead     int64 // maximum lead over the write offset
 	stepBytes int64
@@ -46,7 +47,7 @@ type prewriter struct {
 }
 
 func newPrewriter(l *CommitLog) *prewriter {
-	w := &prewriter{l: l, wakeup: make(chan struct{}, 1), quit: make(chan struct{}), done: make(chan struct{}), side: sideView{log: l},
+	w := &prewriter{l: l, wakeup: loop.NewSignal(), loops: loop.NewGroup(context.Background()), side: sideView{log: l},
 		ahead: prewriteBytes, stepBytes: prewriteStepBytes}
 	if l.set.Warm {
 		w.ahead = disarmed / 2 // no limit
@@ -57,38 +58,27 @@ func newPrewriter(l *CommitLog) *prewriter {
 
 // wake never blocks.
 func (w *prewriter) wake() {
-	if w == nil {
-		return
-	}
-	select {
-	case w.wakeup <- struct{}{}:
-	default:
+	if w != nil {
+		w.wakeup.Notify()
 	}
 }
 
 func (w *prewriter) start() {
 	if w != nil {
-		go w.run()
+		w.loops.Go(w.run)
 		w.wake()
 	}
 }
 
 func (w *prewriter) stop() {
 	if w != nil {
-		close(w.quit)
-		<-w.done
+		w.loops.Stop()
 	}
 }
 
-func (w *prewriter) run() {
-	defer close(w.done)
+func (w *prewriter) run(ctx context.Context) {
 	defer w.side.close()
-	for {
-		select {
-		case <-w.quit:
-			return
-		case <-w.wakeup:
-		}
+	for loop.Wait(ctx, w.wakeup) {
 		for w.step() {
 			w.lock()
 		}
@@ -118,14 +108,7 @@ func (w *prewriter) step() bool {
 		return false
 	}
 	w.written.Store(int64(from) + n)
-	timer := time.NewTimer(time.Since(began))
-	defer timer.Stop()
-	select {
-	case <-w.quit:
-		return false
-	case <-timer.C:
-		return true
-	}
+	return loop.Sleep(w.loops.Context(), time.Since(began))
 }
 
 // write dirties and syncs n bytes of f at offset at.

@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
@@ -329,22 +331,16 @@ func (r *recovery) reportProgress(progress func(Progress)) (stop func()) {
 	if progress == nil {
 		return func() {}
 	}
-	quit, done := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(done)
+	reporter := loop.NewGroup(context.Background())
+	reporter.Go(func(ctx context.Context) {
 		tick := time.NewTicker(progressInterval)
 		defer tick.Stop()
-		for {
-			select {
-			case <-quit:
-				return
-			case <-tick.C:
-				progress(Progress{From: message.PhyOffset(r.from.Load()), At: message.PhyOffset(r.at.Load()), End: r.limit,
-					Checked: r.checked.Load()})
-			}
+		for loop.Wait(ctx, tick.C) {
+			progress(Progress{From: message.PhyOffset(r.from.Load()), At: message.PhyOffset(r.at.Load()), End: r.limit,
+				Checked: r.checked.Load()})
 		}
-	}()
-	return func() { close(quit); <-done }
+	})
+	return reporter.Stop
 }
 
 // openLogFiles extends short log files to their full length and loads all files into the log.
