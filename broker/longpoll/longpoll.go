@@ -16,6 +16,7 @@ import (
 	"unsafe"
 
 	"peregrine/internal/account"
+	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -82,7 +83,7 @@ type waitList struct {
 type stripe struct {
 	mu     sync.Mutex
 	queues map[*store.Queue]*waitList
-	spare  []*waitList
+	spare  buffer.Spares[waitList]
 	_      [24]byte // keeps neighbouring mutexes off one cache line
 }
 
@@ -94,11 +95,7 @@ func (s *stripe) listFor(h *Held) *waitList {
 			return l
 		}
 	}
-	if len(s.spare) == 0 {
-		s.spare = append(s.spare, new(waitList))
-	}
-	l := s.spare[len(s.spare)-1]
-	s.spare = s.spare[:len(s.spare)-1]
+	l := s.spare.Take()
 	l.account = h.Account
 	l.next = first
 	s.queues[h.Queue] = l
@@ -182,9 +179,7 @@ func (t *Table) unlink(s *stripe, h *Held) {
 		return
 	}
 	s.detach(h.Queue, l)
-	if len(s.spare) < spareListsMax {
-		s.spare = append(s.spare, l)
-	}
+	s.spare.Put(l, spareListsMax)
 }
 
 // takenPulls have left the table, and are woken once the stripe is unlocked. A linked.List would

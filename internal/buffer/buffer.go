@@ -1,4 +1,5 @@
-// Package buffer is the pool of byte buffers that the network and the store share.
+// Package buffer is the pool of byte buffers that the network and the store share. It also has
+// the free list for other values, [Spares].
 package buffer
 
 import (

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/produce"
 	"peregrine/broker/tables/clients"
+	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -40,7 +41,7 @@ type Loop struct {
 	endsDiskWaits bool // see EndDiskWaits
 
 	gate        gateQueue
-	freeDelayed []*delayedResponse
+	freeDelayed buffer.Spares[delayedResponse]
 	slowed      slowedSenders
 	acks        ackBatch
 	deadlines   deadlines

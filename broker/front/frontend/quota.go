@@ -32,13 +32,7 @@ func (c *Conn) delayResponse(w *gatedSend, response []byte) bool {
 		c.Net.PauseReading(w.delay, netio.SlowedByQuota)
 		return false
 	}
-	var d *delayedResponse
-	if n := len(l.freeDelayed); n > 0 {
-		d = l.freeDelayed[n-1]
-		l.freeDelayed = l.freeDelayed[:n-1]
-	} else {
-		d = new(delayedResponse)
-	}
+	d := l.freeDelayed.Take()
 	*d = delayedResponse{ReplyTo: w.ReplyTo, conn: c, owner: w.owner, since: w.since, response: append(d.response[:0], response...)}
 	d.element.Value = d
 	c.delayed.PushBack(&d.element)
@@ -60,8 +54,8 @@ func (d *delayedResponse) RunOnLoop() {
 		c.handler.Released(d.ReplyTo, d.response, time.Duration(message.SteadyNanos(time.Now())-d.since), nil)
 	}
 	d.conn = nil
-	if len(l.freeDelayed) < freeDelayedMax && cap(d.response) <= delayedBytes {
-		l.freeDelayed = append(l.freeDelayed, d)
+	if cap(d.response) <= delayedBytes {
+		l.freeDelayed.Put(d, freeDelayedMax)
 	}
 }
 

@@ -267,11 +267,11 @@ func (c *call) recycle() {
 	c.version = ""
 	c.kept = reusable(c.kept, responseKeepBytes)
 	c.sent.halves = nil
-	l.spareCalls.put(c)
+	l.spareCalls.Put(c, sparesMax)
 	if r := c.receiver; r != nil {
 		r.pop.Filter = nil
 		r.pop.AttemptID = ""
-		l.spareReceivers.put(r)
+		l.spareReceivers.Put(r, sparesMax)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/pop"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
+	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
 	"peregrine/netio"
 )
@@ -28,8 +29,10 @@ type loopState struct {
 
 	watches map[watchKey]*watch
 
-	spareCalls     spares[call]
-	spareReceivers spares[receiver]
+	// The spare values are reset only when they are taken, because callers further up the stack may
+	// still look at a call that has just ended.
+	spareCalls     buffer.Spares[call]
+	spareReceivers buffer.Spares[receiver]
 
 	// Scratch space.
 	send    sendRequest
@@ -67,28 +70,6 @@ func reusable(b []byte, bytesMax int) []byte {
 		return nil
 	}
 	return b[:0]
-}
-
-// spares keeps values for reuse. They are reset only when they are taken, because callers further
-// up the stack may still look at a call that has just ended.
-type spares[T any] []*T
-
-// hot: 0 allocs if there is a spare one.
-func (s *spares[T]) take() *T {
-	last := len(*s) - 1
-	if last < 0 {
-		return new(T)
-	}
-	value := (*s)[last]
-	(*s)[last] = nil
-	*s = (*s)[:last]
-	return value
-}
-
-func (s *spares[T]) put(value *T) {
-	if len(*s) < sparesMax {
-		*s = append(*s, value)
-	}
 }
 
 // conn is a client's connection. It implements frontend.Handler, and belongs to its loop.
@@ -164,7 +145,7 @@ func (c *conn) Accept(s frontend.Stream) frontend.Call {
 	if m == nil {
 		return nil
 	}
-	accepted := c.loop.spareCalls.take()
+	accepted := c.loop.spareCalls.Take()
 	*accepted = call{conn: c, id: s.ID(), method: m, stream: s, kept: accepted.kept[:0]}
 	return accepted
 }

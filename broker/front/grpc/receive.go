@@ -55,7 +55,7 @@ func (c *call) receive(encoded []byte) {
 		c.fail(err)
 		return
 	}
-	r := c.conn.loop.spareReceivers.take()
+	r := c.conn.loop.spareReceivers.Take()
 	r.reset(c)
 	r.pop.Request = request
 	r.pop.Principal = c.credentials.Principal

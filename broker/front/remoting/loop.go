@@ -9,6 +9,7 @@ import (
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/transaction"
+	"peregrine/internal/buffer"
 	"peregrine/wire"
 )
 
@@ -28,7 +29,7 @@ type loopState struct {
 
 	pullHeader wire.PullMessageHeader
 	pullResult fetch.Result
-	freePulls  []*pullRequest
+	freePulls  buffer.Spares[pullRequest]
 	pops       popState
 
 	commitHeader commitHeader

@@ -13,6 +13,7 @@ import (
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
+	"peregrine/internal/buffer"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -20,7 +21,7 @@ import (
 // popState is a loop's scratch space for pops, acks and changes.
 type popState struct {
 	headers popHeaders
-	free    []*popRequest
+	free    buffer.Spares[popRequest]
 
 	// The bytes behind StartOffsetInfo, MsgOffsetInfo and OrderCountInfo of headers.popped.
 	starts, offsets, counts []byte
@@ -73,7 +74,7 @@ func (c *conn) pop(cmd *wire.Command) {
 		c.respond(wire.RequestCode(cmd.Code), to, err, nil, false)
 		return
 	}
-	r := c.loop.pops.take()
+	r := c.loop.pops.free.Take()
 	r.Request = request
 	r.Client = c.ID
 	r.conn = c
@@ -135,16 +136,6 @@ func decodeForMaster[H any](s *Server, cmd *wire.Command, header *H) *wire.Error
 		return wire.NewError(reply.Code, reply.Remark)
 	}
 	return nil
-}
-
-func (st *popState) take() *popRequest {
-	n := len(st.free)
-	if n == 0 {
-		return new(popRequest)
-	}
-	r := st.free[n-1]
-	st.free = st.free[:n-1]
-	return r
 }
 
 // recycle keeps r for another request, with the capacity of its result.

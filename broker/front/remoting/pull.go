@@ -44,7 +44,7 @@ func (c *conn) pull(cmd *wire.Command) {
 		c.reject(cmd, wire.NewError(wire.ResponseSystemError, err.Error()))
 		return
 	}
-	r := ls.takePull()
+	r := ls.freePulls.Take()
 	r.conn = c
 	r.opaque = cmd.Opaque
 	r.enc = cmd.Encoding
@@ -67,17 +67,6 @@ func (c *conn) pull(cmd *wire.Command) {
 		r.front.Bytes = heldPullBytes + r.FilterBytes()
 		c.Read(&r.front, r)
 	}
-}
-
-// hot: 0 allocs once the free list has grown.
-func (ls *loopState) takePull() *pullRequest {
-	n := len(ls.freePulls)
-	if n == 0 {
-		return new(pullRequest)
-	}
-	r := ls.freePulls[n-1]
-	ls.freePulls = ls.freePulls[:n-1]
-	return r
 }
 
 // Try scans the queue, and responds if that is in memory and has messages.
