@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+
+	"peregrine/internal/nested"
 )
 
 // Inventory has the objects of one kind by name, on each broker that has them.
@@ -15,10 +17,7 @@ func ReadInventory[T any](brokers []Server, read func(Server) (map[string]T, err
 	all := Inventory[T]{}
 	for i, table := range tables {
 		for name, object := range table {
-			if all[name] == nil {
-				all[name] = map[Server]T{}
-			}
-			all[name][brokers[i]] = object
+			nested.Set(all, name, brokers[i], object)
 		}
 	}
 	return all, err

@@ -12,6 +12,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 	"peregrine/store/light"
 	"peregrine/wire"
 )
@@ -173,10 +174,7 @@ func (s *Service) addGroup(ref *groups.Group, parent *topics.Topic, by account.I
 		g.wildcard = &wildcard{payer: by, missed: true}
 		s.memory.Add(by, wildcardBytes)
 	}
-	if s.parents[parent.Name()] == nil {
-		s.parents[parent.Name()] = map[string]*group{}
-	}
-	s.parents[parent.Name()][ref.Name()] = g
+	nested.Set(s.parents, parent.Name(), ref.Name(), g)
 	return g
 }
 
@@ -198,19 +196,13 @@ func (g *group) addMember(c Client) *member {
 func (m *member) list() {
 	s := m.group.s
 	m.group.members[m.Client] = m
-	if s.sessions[m.Session] == nil {
-		s.sessions[m.Session] = set[*member]{}
-	}
-	s.sessions[m.Session][m] = true
+	nested.Set(s.sessions, m.Session, m, true)
 }
 
 func (m *member) unlist() {
 	s := m.group.s
 	delete(m.group.members, m.Client)
-	delete(s.sessions[m.Session], m)
-	if len(s.sessions[m.Session]) == 0 {
-		delete(s.sessions, m.Session)
-	}
+	nested.Delete(s.sessions, m.Session, m)
 }
 
 func (m *member) touch() {
@@ -253,10 +245,7 @@ func (g *group) drop() {
 		g.wildcard.ready.waiters.Close()
 		s.memory.Add(g.wildcard.payer, -wildcardBytes)
 	}
-	delete(s.parents[g.parent.Name()], g.ref.Name())
-	if len(s.parents[g.parent.Name()]) == 0 {
-		delete(s.parents, g.parent.Name())
-	}
+	nested.Delete(s.parents, g.parent.Name(), g.ref.Name())
 }
 
 // channel returns the channel of a queue, adding it if necessary.

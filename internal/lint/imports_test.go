@@ -23,7 +23,7 @@ type tree struct {
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
 	"internal/allowlist internal/buffer internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
-	"internal/terminal internal/tlsconfig internal/weakmap "
+	"internal/nested internal/terminal internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -39,6 +39,7 @@ var trees = map[string]tree{
 	"internal/linked":     {},
 	"internal/loop":       {},
 	"internal/message":    {},
+	"internal/nested":     {},
 	"internal/output":     {imports: "internal/terminal"},
 	"internal/plural":     {},
 	"internal/shell":      {},
@@ -58,7 +59,7 @@ var trees = map[string]tree{
 	"dispatch":            {imports: "internal/loop internal/message internal/shrink internal/stagetime store store/commitlog"},
 	"wire": {imports: "internal/message internal/sysio internal/tlsconfig",
 		layers: []string{".", "client wiretest", "wiretest/differential"}},
-	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message wire wire/client",
+	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message internal/nested wire wire/client",
 		layers: []string{". registrar"}},
 	"node/otlp": {imports: "internal/loop"},
 	"netio": {
@@ -67,11 +68,12 @@ var trees = map[string]tree{
 		layers: []string{".", "h2"},
 	},
 	"node/controller": {
-		imports: "internal/allowlist internal/catalog internal/config internal/loop internal/sysio internal/tlsconfig wire wire/client",
+		imports: "internal/allowlist internal/catalog internal/config internal/loop internal/nested internal/sysio " +
+			"internal/tlsconfig wire wire/client",
 	},
 	"admin": {
 		imports: "internal/catalog internal/config internal/diagnosis internal/loop internal/message internal/plural " +
-			"internal/output internal/shell internal/stagetime internal/sysio internal/tlsconfig wire wire/client",
+			"internal/nested internal/output internal/shell internal/stagetime internal/sysio internal/tlsconfig wire wire/client",
 		layers: []string{". admintest", "changetable"},
 	},
 	"perf": {imports: "internal/account internal/stagetime internal/sysio internal/tlsconfig"},

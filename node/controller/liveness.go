@@ -5,6 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"peregrine/internal/nested"
 )
 
 // brokerKey identifies a replica. The address is not part of it: a broker with a new disk has a new
@@ -99,13 +101,10 @@ func (l *liveness) heard(c *conn, key brokerKey, h heartbeat) bool {
 		}
 		l.conns[c] = append(l.conns[c], key)
 	}
-	if l.beats[key] == nil {
-		l.beats[key] = map[*conn]heartbeat{}
-	}
 	l.serial++
 	h.serial = l.serial
 	h.expires = l.now + h.timeout
-	l.beats[key][c] = h
+	nested.Set(l.beats, key, c, h)
 	return true
 }
 
@@ -116,10 +115,7 @@ func (l *liveness) closed(c *conn) bool {
 	keys := l.conns[c]
 	delete(l.conns, c)
 	for _, key := range keys {
-		delete(l.beats[key], c)
-		if len(l.beats[key]) == 0 {
-			delete(l.beats, key)
-		}
+		nested.Delete(l.beats, key, c)
 		// departed only serves to tell a dead broker from a broker that has not connected yet, just
 		// after this controller's start. If the map is full, such a death is merely noticed later.
 		if len(l.departed) < replicasMax {

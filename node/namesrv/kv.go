@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 
+	"peregrine/internal/nested"
 	"peregrine/wire"
 )
 
@@ -86,10 +87,7 @@ func (s *Server) putKV(c *call) wire.Reply {
 		if t.bytes()+len(h.Namespace)+len(h.Key)+len(h.Value) > limit {
 			return wire.NewError(wire.ResponseSystemError, "the KV table is full")
 		}
-		if t[h.Namespace] == nil {
-			t[h.Namespace] = make(map[string]string)
-		}
-		t[h.Namespace][h.Key] = h.Value
+		nested.Set(t, h.Namespace, h.Key, h.Value)
 		// Check the encoded size too, because JSON escapes can multiply the size of a value.
 		if len(wire.EncodeBody(kvLayout{ConfigTable: t})) > limit {
 			return wire.NewError(wire.ResponseSystemError, "the KV table is full")

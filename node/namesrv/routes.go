@@ -7,6 +7,7 @@ import (
 
 	"peregrine/internal/account"
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 	"peregrine/wire"
 )
 
@@ -147,10 +148,7 @@ func (t *routeTable) attach(key liveKey, live *liveBroker) {
 	live.group.BrokerAddrs[live.id] = key.addr
 	t.charge(live.group, live.bytes)
 	if live.conn != nil {
-		if t.byConn[live.conn] == nil {
-			t.byConn[live.conn] = map[liveKey]bool{}
-		}
-		t.byConn[live.conn][key] = true
+		nested.Set(t.byConn, live.conn, key, true)
 	}
 }
 
@@ -164,9 +162,7 @@ func (t *routeTable) detach(key liveKey) *brokerGroup {
 	delete(live.group.members, live.id)
 	delete(live.group.BrokerAddrs, live.id)
 	t.charge(live.group, -live.bytes)
-	if delete(t.byConn[live.conn], key); len(t.byConn[live.conn]) == 0 {
-		delete(t.byConn, live.conn)
-	}
+	nested.Delete(t.byConn, live.conn, key)
 	return live.group
 }
 
@@ -219,15 +215,12 @@ func (t *routeTable) setRoute(topic string, data wire.QueueData) {
 	// Use the group's string, so that all its routes share one copy of the name.
 	data.BrokerName = group.BrokerName
 	if _, known := group.topics[topic]; !known {
-		if t.topics[topic] == nil {
-			t.topics[topic] = make(map[string]wire.QueueData)
-		}
 		t.serial++
 		group.topics[topic] = origin{serial: t.serial}
 		t.pairs++
 		t.charge(group, routeBytes(topic))
 	}
-	t.topics[topic][data.BrokerName] = data
+	nested.Set(t.topics, topic, data.BrokerName, data)
 }
 
 // setMapping replaces the logical queues that a broker has of a topic. m may be nil.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 	"peregrine/internal/terminal"
 	"peregrine/store/format"
 )
@@ -47,12 +48,7 @@ type lateRecord struct {
 }
 
 func (v *verifier) addQueue(q *queueState) *queueState {
-	ids := v.queues[q.topic]
-	if ids == nil {
-		ids = map[message.QueueID]*queueState{}
-		v.queues[q.topic] = ids
-	}
-	ids[q.id] = q
+	nested.Set(v.queues, q.topic, q.id, q)
 	v.listed = append(v.listed, q)
 	return q
 }

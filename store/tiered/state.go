@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/datadir"
@@ -186,16 +187,10 @@ type queueKey struct {
 // setQueue replaces the state of a queue, which may be nil. The caller holds mu. A queueState is
 // never modified, so readers use it without a lock.
 func (s *Service) setQueue(k queueKey, qs *queueState) {
-	switch queues := s.st.Queues[k.topic]; {
-	case qs != nil && queues == nil:
-		s.st.Queues[k.topic] = map[message.QueueID]*queueState{k.id: qs}
-	case qs != nil:
-		queues[k.id] = qs
-	default:
-		delete(queues, k.id)
-		if len(queues) == 0 {
-			delete(s.st.Queues, k.topic)
-		}
+	if qs != nil {
+		nested.Set(s.st.Queues, k.topic, k.id, qs)
+	} else {
+		nested.Delete(s.st.Queues, k.topic, k.id)
 	}
 	s.dirty = true
 	if q := s.Store.LookupQueue([]byte(k.topic), k.id); q != nil {

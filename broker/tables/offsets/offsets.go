@@ -25,6 +25,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -130,10 +131,7 @@ func (t *Table) adopt(key string, queues map[message.QueueID]message.QueueOffset
 		switch {
 		case id < 0 || id > QueueIDMax:
 			t.logger.Warn("ignoring consumer offset with an invalid queue id", "file", t.file.Path(), "entry", key, "queue", id)
-			if t.unused[key] == nil {
-				t.unused[key] = make(map[message.QueueID]message.QueueOffset)
-			}
-			t.unused[key][id] = offset
+			nested.Set(t.unused, key, id, offset)
 		default:
 			t.Set(group, topic, id, offset)
 		}

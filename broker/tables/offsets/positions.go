@@ -12,6 +12,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 )
 
 // Positions holds one offset per group, topic and queue, in memory.
@@ -222,12 +223,9 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 		return false
 	}
 	if p == nil {
-		if t.groups[group] == nil {
-			t.groups[group] = make(map[string]*pair)
-		}
 		p = &pair{group: group, topic: topic, bytes: pairSize(group, topic)}
 		memory.Add(p.owner, p.bytes)
-		t.groups[group][topic] = p
+		nested.Set(t.groups, group, topic, p)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -257,15 +255,8 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 //
 // hot: 0 allocs; one read lock and the pair's lock.
 func (t *Positions) Query(group, topic []byte, id message.QueueID) (offset message.QueueOffset, ok bool) {
-	if p := t.find(group, topic); p != nil {
-		p.mu.Lock()
-		if i, known := p.search(id); known {
-			offset = p.offsets[i].offset
-			ok = true
-		}
-		p.mu.Unlock()
-	}
-	return max(offset, 0), ok && offset >= 0
+	q, known := t.entry(group, topic, id)
+	return max(q.offset, 0), known && q.offset >= 0
 }
 
 // Of returns a copy of a group's offsets for a topic.
@@ -324,9 +315,7 @@ func (t *Positions) removeLocked(group, topic string) {
 		return
 	}
 	t.memoryOf(group, topic).Add(topics[topic].owner, -topics[topic].bytes)
-	if delete(topics, topic); len(topics) == 0 {
-		delete(t.groups, group)
-	}
+	nested.Delete(t.groups, group, topic)
 	t.file.Touch()
 }
 

@@ -8,6 +8,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 	"peregrine/wire"
 )
 
@@ -124,24 +125,18 @@ func (t *Table) setReset(key Key, offset message.QueueOffset, pending bool) {
 	if t.resets[key.Group] == nil {
 		t.resets[key.Group] = make(map[string]map[message.QueueID]message.QueueOffset)
 	}
-	if t.resets[key.Group][key.Topic] == nil {
-		t.resets[key.Group][key.Topic] = make(map[message.QueueID]message.QueueOffset)
-	}
 	if !had {
 		t.waiting.Add(1)
 	}
-	t.resets[key.Group][key.Topic][key.QueueID] = offset
+	nested.Set(t.resets[key.Group], key.Topic, key.QueueID, offset)
 	t.file.Touch()
 }
 
 // endReset removes a reset that is pending. The caller holds mu.
 func (t *Table) endReset(group, topic string, id message.QueueID) {
-	delete(t.resets[group][topic], id)
+	nested.Delete(t.resets[group], topic, id)
 	t.waiting.Add(-1)
 	t.file.Touch()
-	if len(t.resets[group][topic]) == 0 {
-		delete(t.resets[group], topic)
-	}
 	if len(t.resets[group]) == 0 {
 		delete(t.resets, group)
 	}
@@ -204,10 +199,7 @@ func (t *Table) forgetResets(group string, topics map[string]bool) {
 	for name, queues := range t.resets[group] {
 		if topics == nil || topics[name] {
 			t.waiting.Add(-int64(len(queues)))
-			delete(t.resets[group], name)
+			nested.Delete(t.resets, group, name)
 		}
-	}
-	if len(t.resets[group]) == 0 {
-		delete(t.resets, group)
 	}
 }
