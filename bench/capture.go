@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/internal/loop"
 	"peregrine/wire"
 )
 
@@ -106,11 +107,9 @@ func (c *capture) wait() (*Profile, error) {
 func (c *capture) begin(ctx context.Context, from time.Duration, seconds int) {
 	c.done = make(chan error, 1)
 	go func() {
-		select {
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, from) {
 			c.done <- ctx.Err()
 			return
-		case <-time.After(from):
 		}
 		ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second+profileSlack)
 		defer cancel()

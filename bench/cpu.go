@@ -2,14 +2,15 @@ package bench
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -31,15 +32,14 @@ type BrokerCPU struct {
 
 const pidUsage = "process id of a local broker that does not report its CPU time, such as Apache RocketMQ"
 
-// cpuRequest asks peregrine to add cpuKey to its runtime info. Other brokers ignore it.
+// cpuRequest asks peregrine to add cpuKey and wire.RuntimeBusyTimes to its runtime info. Other
+// brokers ignore it.
 type cpuRequest struct {
-	CPU bool `wire:"peregrineCpuNanos"`
+	CPU  bool `wire:"peregrineCpuNanos"`
+	Busy bool `wire:"peregrineSlowed"`
 }
 
-const (
-	cpuKey  = "peregrineCpuNanos"
-	busyKey = "peregrineBusyNanos" // as in "loop0=123 append=45"
-)
+const cpuKey = "peregrineCpuNanos"
 
 // reading holds the counters of the run's brokers at one time.
 type reading struct {
@@ -65,9 +65,10 @@ func (r *run) read() (now reading) {
 		}
 		now.cpu += time.Duration(used)
 		busy := map[string]time.Duration{}
-		for pair := range strings.FieldsSeq(info[busyKey]) {
-			name, nanos, _ := strings.Cut(pair, "=")
-			busy[name], _ = time.ParseDuration(nanos + "ns")
+		var times []stagetime.BusyTime
+		_ = json.Unmarshal([]byte(info[wire.RuntimeBusyTimes]), &times) // other brokers report no stages
+		for _, b := range times {
+			busy[b.Stage+b.ID] = b.Load
 		}
 		now.busy = append(now.busy, busy)
 	}

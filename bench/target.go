@@ -396,7 +396,7 @@ func brokerFacts(c *control) (version string, settings map[string]string) {
 
 // runtimeInfo fetches the broker's runtime info. res is nil after an I/O error.
 func runtimeInfo(c *control) (res *wire.Command, table map[string]string, err error) {
-	if res, err = c.call(wire.RequestGetBrokerRuntimeInfo, cpuRequest{CPU: true}); err != nil {
+	if res, err = c.call(wire.RequestGetBrokerRuntimeInfo, cpuRequest{CPU: true, Busy: true}); err != nil {
 		return nil, nil, err
 	}
 	if res.Code != 0 {

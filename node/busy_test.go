@@ -1,23 +1,30 @@
 package node
 
 import (
+	"encoding/json"
 	"regexp"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"peregrine/internal/stagetime"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
-// busyNanos returns the busy times as "peregrine bench" gets them.
-func (s *testServer) busyNanos() string {
+// busyStages returns the names of the busy times as "peregrine bench" gets them.
+func (s *testServer) busyStages() (names string) {
 	var info wire.KVTable
 	s.check(wire.DecodeBody(s.call(wire.RequestGetBrokerRuntimeInfo, &struct {
-		CPU bool `wire:"peregrineCpuNanos"`
+		Slowed bool `wire:"peregrineSlowed"`
 	}{true}, "").Body, &info))
-	return info.Table["peregrineBusyNanos"]
+	var times []stagetime.BusyTime
+	s.check(json.Unmarshal([]byte(info.Table[wire.RuntimeBusyTimes]), &times))
+	for _, b := range times {
+		names += b.Stage + b.ID + " "
+	}
+	return names
 }
 
 // busySeconds returns the series of the busy times, by their names and labels.
@@ -49,9 +56,8 @@ func TestAMasterShowsItsBusyTimes(t *testing.T) {
 			}
 			testutil.Equal(t, "the number of series", len(master.busySeconds()), len(want)+loops-1)
 
-			wantNames := map[int]string{1: "loop0=", 4: "loop0= loop1= loop2= loop3="}[loops] + " append= sync= reput= index= replica2="
-			names := regexp.MustCompile(`=\d+`).ReplaceAllString(master.busyNanos(), "=")
-			testutil.Equal(t, "peregrineBusyNanos without its numbers", names, wantNames)
+			wantNames := map[int]string{1: "loop0", 4: "loop0 loop1 loop2 loop3"}[loops] + " append sync reput index replica2 "
+			testutil.Equal(t, "the stages in the runtime info", master.busyStages(), wantNames)
 
 			testutil.Eventually(t, "a period in which all are under 2 % busy", func() bool {
 				began, before := time.Now(), master.busySeconds()

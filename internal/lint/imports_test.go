@@ -80,7 +80,8 @@ var trees = map[string]tree{
 	"node/console": {imports: "admin admin/changetable broker broker/* broker/*/* internal/output flush internal/account internal/loop " +
 		"internal/budget internal/diagnosis internal/message internal/plural internal/stagetime " +
 		"internal/sysio internal/uplot perf wire"},
-	"bench": {imports: "broker/filter internal/exit internal/message internal/sysio internal/uplot wire wire/client"},
+	"bench": {imports: "broker/filter internal/exit internal/loop internal/message internal/stagetime internal/sysio internal/uplot " +
+		"wire wire/client"},
 	"store": {imports: foundation, layers: []string{
 		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other

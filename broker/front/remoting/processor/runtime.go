@@ -100,18 +100,12 @@ func (s *service) addDelayInfo(info map[string]string) {
 
 // addCPUTime adds the user and system time of the process, for `peregrine bench`. The request must
 // have a field of the same name, so that other tools see no new line and simulations stay
-// repeatable. It also adds the size of the machine, and each stagetime.BusyTime.Load in
-// nanoseconds: "loop0=123 append=7 replica2=11".
+// repeatable. It also adds the size of the machine.
 func (s *service) addCPUTime(r *Request, info map[string]string) {
 	const key = "peregrineCpuNanos"
 	var used syscall.Rusage
 	if _, asked := r.Cmd.GetExt(key); asked && syscall.Getrusage(syscall.RUSAGE_SELF, &used) == nil {
 		info[key] = number(used.Utime.Nano() + used.Stime.Nano())
-		var pairs []string
-		for _, b := range s.BusyTimes() {
-			pairs = append(pairs, b.Stage+b.ID+"="+number(int64(b.Load)))
-		}
-		info["peregrineBusyNanos"] = strings.Join(pairs, " ")
 		info["peregrineCores"] = number(int64(sysio.CPUCount()))
 		info["peregrineMemoryBytes"] = number(budget.TotalMemory())
 	}
