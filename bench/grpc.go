@@ -234,9 +234,7 @@ func (t *target) checkRoute(route *pb.QueryRouteResponse) error {
 		return fmt.Errorf("%w %s", errNoRoute, topic)
 	}
 	for _, own := range route.MessageQueues {
-		if t.ownName == "" {
-			t.ownName = own.Broker.GetName()
-		}
+		t.ownName = cmp.Or(t.ownName, own.Broker.GetName())
 		if own.Id != 0 || own.Broker.GetName() != t.ownName {
 			continue
 		}

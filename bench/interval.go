@@ -1,5 +1,7 @@
 package bench
 
+import "cmp"
+
 import hdr "github.com/HdrHistogram/hdrhistogram-go"
 
 // interval holds a worker's statistics between two boundaries. Counts are in messages unless noted
@@ -53,12 +55,7 @@ func newInterval(o *Options) *interval {
 
 // primary returns the first available of the delivery, pull, response and service histograms.
 func (iv *interval) primary() *hdr.Histogram {
-	for _, h := range []*hdr.Histogram{iv.delivery, iv.pull, iv.response} {
-		if h != nil {
-			return h
-		}
-	}
-	return iv.service
+	return cmp.Or(iv.delivery, iv.pull, iv.response, iv.service)
 }
 
 // record adds a latency to h, clamped to latencyMaxNs.

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"strings"
@@ -149,9 +150,7 @@ func (o *Options) check() error {
 	if o.consumes != consumeNothing && o.Groups == 0 {
 		o.Groups = 1
 	}
-	if o.Threads == 0 {
-		o.Threads = max(1, sysio.CPUCount()/2)
-	}
+	o.Threads = cmp.Or(o.Threads, max(1, sysio.CPUCount()/2))
 	o.Threads = min(o.Threads, o.Connections+o.Groups*o.PullConnections)
 	return nil
 }
@@ -164,7 +163,7 @@ func within(flag string, v, low, high int) error {
 }
 
 func (o *Options) checkRanges() error {
-	for _, err := range []error{
+	return cmp.Or(
 		within("connections", o.Connections, 0, connectionsMax),
 		within("pull-connections", o.PullConnections, 0, connectionsMax),
 		within("groups", o.Groups, 0, groupsMax),
@@ -185,12 +184,7 @@ func (o *Options) checkRanges() error {
 		within("properties", o.Properties, 0, propertiesMax),
 		within("pid", o.PID, 0, math.MaxInt32),
 		within("threads", o.Threads, 0, threadsMax),
-	} {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	)
 }
 
 func (o *Options) checkAddresses() error {

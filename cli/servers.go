@@ -129,15 +129,7 @@ func namesrvCommand(version string) *cobra.Command {
 	printOnly := flags.BoolP("print-config", "p", false, "print the configuration and exit")
 	flags.StringP("namesrv", "n", "", "ignored; accepted because scripts pass a `LIST` of name servers to mqnamesrv, which ignores it too")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		for flag, key := range map[string]string{"port": "listenPort", "bind": "bindAddress", "http": "peregrine.http"} {
-			if flags.Changed(flag) {
-				args = append(args, key+"="+flags.Lookup(flag).Value.String())
-			}
-		}
-		cfg, settings, report, err := config.LoadNamesrv(*file, args, os.ReadFile)
-		if err == nil {
-			err = cfg.ResolveBindAddress()
-		}
+		cfg, settings, report, err := loadNamesrv(cmd, *file, args)
 		if err != nil {
 			return exit.With(exit.Usage, err)
 		}
@@ -150,6 +142,23 @@ func namesrvCommand(version string) *cobra.Command {
 		return runNode(cmd, node.Options{Kind: node.NameServer, Version: version, Config: cfg, Report: report, NamesrvSettings: settings})
 	}
 	return cmd
+}
+
+// loadNamesrv is config.LoadNamesrv for a command line. The flags override the key=value arguments,
+// and the forced settings override both. It also resolves the address to listen on.
+func loadNamesrv(
+	cmd *cobra.Command, file string, args []string, forced ...string,
+) (*config.Config, map[string]string, config.Report, error) {
+	for flag, key := range map[string]string{"port": "listenPort", "bind": "bindAddress", "http": "peregrine.http"} {
+		if cmd.Flags().Changed(flag) {
+			args = append(args, key+"="+cmd.Flag(flag).Value.String())
+		}
+	}
+	cfg, settings, report, err := config.LoadNamesrv(file, append(args, forced...), os.ReadFile)
+	if err == nil {
+		err = cfg.ResolveBindAddress()
+	}
+	return cfg, settings, report, err
 }
 
 // printNamesrv prints the configuration that a name server would use, including the settings that
@@ -186,17 +195,9 @@ func controllerCommand(version string) *cobra.Command {
 	flags.String("http", config.NamesrvHTTP, "serve metrics and health on `ADDR`: HOST:PORT, PORT or off")
 	printOnly := flags.BoolP("print-config", "p", false, "print the configuration and exit")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		for flag, key := range map[string]string{"bind": "bindAddress", "http": "peregrine.http"} {
-			if flags.Changed(flag) {
-				args = append(args, key+"="+flags.Lookup(flag).Value.String())
-			}
-		}
 		// A controller listens on the port of its entry in controllerDLegerPeers, and not on
 		// listenPort.
-		cfg, unused, report, err := config.LoadNamesrv(*file, append(args, "enableControllerInNamesrv=true", "listenPort=0"), os.ReadFile)
-		if err == nil {
-			err = cfg.ResolveBindAddress()
-		}
+		cfg, unused, report, err := loadNamesrv(cmd, *file, args, "enableControllerInNamesrv=true", "listenPort=0")
 		if err != nil {
 			return exit.With(exit.Usage, err)
 		}

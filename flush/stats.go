@@ -31,13 +31,7 @@ type Stats struct {
 const bucketUnitNs = 16_000
 
 // Bounds returns the upper bounds of all buckets but the last, in seconds.
-func Bounds() []float64 {
-	bounds := make([]float64, BucketCount-1)
-	for i := range bounds {
-		bounds[i] = float64(int64(bucketUnitNs)<<i) / 1e9
-	}
-	return bounds
-}
+func Bounds() []float64 { return stagetime.BoundsOf(bucketUnitNs, BucketCount) }
 
 func bucketOf(ns int64) int { return stagetime.Bucket(ns, bucketUnitNs, BucketCount) }
 

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"time"
 
+	"peregrine/broker"
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -77,13 +78,9 @@ func (n *Node) users() func() *acl.Table {
 	if !n.cfg.Authenticates() {
 		return nil
 	}
-	return func() *acl.Table {
-		n.handlers.RLock()
-		defer n.handlers.RUnlock()
-		if !n.running.Load() {
-			return nil
-		}
-		return n.broker.Access()
+	return func() (users *acl.Table) {
+		n.withBroker(func(b *broker.Broker) { users = b.Access() })
+		return users
 	}
 }
 

@@ -343,11 +343,7 @@ func (n *Node) openNamesrv() (err error) {
 	n.namesrv, err = newNamesrv(n.machine.FS, kvPath, n.cfg.NamesrvListen, namesrv.Options{Ledgers: n.ledgers(), CutOff: n.isCutOff,
 		Logger: n.logger, Vouches: n.controller.vouches, BeforeRoute: n.beforeRoute(), DirectAddr: n.directAddr(),
 		Close: func(conn any, reason string) {
-			n.handlers.RLock()
-			defer n.handlers.RUnlock()
-			if n.running.Load() {
-				n.broker.CloseConn(conn, reason)
-			}
+			n.withBroker(func(b *broker.Broker) { b.CloseConn(conn, reason) })
 		},
 	})
 	if err == nil && n.manager != nil {

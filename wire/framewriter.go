@@ -90,15 +90,7 @@ func (w *frameWriter) endValue(valueLenAt int) {
 }
 
 // text writes a field whose value may need escapes.
-func (w *frameWriter) text(key string, value []byte) {
-	at := w.key(key)
-	if w.enc == EncodingJSON {
-		w.dst = appendEscaped(w.dst, value)
-	} else {
-		w.dst = append(w.dst, value...)
-	}
-	w.endValue(at)
-}
+func (w *frameWriter) text(key string, value []byte) { w.str(key, Borrow(value)) }
 
 // str is like text, but takes a string.
 func (w *frameWriter) str(key, value string) {

@@ -49,12 +49,7 @@ func (m *Matcher) Match(code message.TagsCode) bool {
 		_, found := slices.BinarySearch(m.codes, hash)
 		return found
 	}
-	for _, c := range m.codes {
-		if c == hash {
-			return true
-		}
-	}
-	return false
+	return slices.Contains(m.codes, hash)
 }
 
 // MatchProperties reports whether a message that passed Match belongs to the subscription. text is

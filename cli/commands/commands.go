@@ -294,6 +294,13 @@ func (a *app) note(format string, args ...any) {
 	fmt.Fprintln(a.stderr, output.Printable(fmt.Sprintf(format, args...)))
 }
 
+// noteIfNone explains an empty table to a person. A program that reads JSON needs no explanation.
+func (a *app) noteIfNone(rows int, format string, args ...any) {
+	if rows == 0 && !a.json {
+		a.note(format, args...)
+	}
+}
+
 // done reports a change to a topic or group.
 func (a *app) done(action, kind, name string, brokers []admin.Server) {
 	list := admin.BrokerNamesOf(brokers)

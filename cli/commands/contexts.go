@@ -327,9 +327,7 @@ func (a *app) listContexts(f *contextsFile, _ *pflag.FlagSet) error {
 		object := map[string]any{"context": name, "current": name == f.Current, "settings": values}
 		a.out.Row(object, name, name == f.Current, values["namesrv"], joinPairs(values, "namesrv"))
 	}
-	if len(f.Contexts) == 0 && !a.json {
-		a.note(`no contexts; create one with "peregrine context set"`)
-	}
+	a.noteIfNone(len(f.Contexts), `no contexts; create one with "peregrine context set"`)
 	return nil
 }
 

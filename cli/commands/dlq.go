@@ -80,9 +80,7 @@ func (a *app) countLetters(ctx context.Context) error {
 	for _, s := range list {
 		a.out.Row(s, s.Group, s.Pending, s.Total, output.Time(s.LastTime))
 	}
-	if len(list) == 0 && !a.json {
-		a.note("no dead letters")
-	}
+	a.noteIfNone(len(list), "no dead letters")
 	return nil
 }
 

@@ -28,9 +28,7 @@ func (a *app) groupCommand() *cobra.Command {
 		for _, g := range groups {
 			a.out.Row(g, g.Group, g.Members, g.Lag, strings.Join(g.Topics, ","))
 		}
-		if len(groups) == 0 && !a.json {
-			a.note("no groups; --all includes the internal ones")
-		}
+		a.noteIfNone(len(groups), "no groups; --all includes the internal ones")
 		return nil
 	})
 	list.Aliases = []string{"ls"}
@@ -97,9 +95,7 @@ func (a *app) groupMembers(ctx context.Context, args []string) error {
 	for _, m := range members {
 		a.out.Row(m, m.ClientID, m.Addr, m.Language, m.Version, m.Type, m.Model, joinPairs(m.Subscriptions, wire.RetryPrefix+args[0]))
 	}
-	if len(members) == 0 && !a.json {
-		a.note("group %s has no members online", args[0])
-	}
+	a.noteIfNone(len(members), "group %s has no members online", args[0])
 	return nil
 }
 

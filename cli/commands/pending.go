@@ -35,9 +35,7 @@ func (a *app) pendingCommand(name, what string, code wire.RequestCode, columns .
 			cells := []any{output.Time(m.Time), m.Broker, m.Topic, m.ID, m.ProducerGroup}
 			a.out.Row(m, cells[:len(columns)]...)
 		}
-		if len(list) == 0 && !a.json {
-			a.note("found no %s", what)
-		}
+		a.noteIfNone(len(list), "found no %s", what)
 		return nil
 	})
 	cmd.Flags().Int32VarP(&count, "count", "c", 100, "list only the first `N` messages")

@@ -153,9 +153,7 @@ func (a *app) listQuotas(ctx context.Context, _ []string) error {
 				rateText(q.ProduceMessages), rateText(q.ProduceBytes), rateText(q.ConsumeMessages), rateText(q.ConsumeBytes))
 		}
 	}
-	if count == 0 && !a.json {
-		a.note("no quotas")
-	}
+	a.noteIfNone(count, "no quotas")
 	return nil
 }
 

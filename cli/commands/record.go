@@ -54,10 +54,7 @@ func (a *app) show(r *admin.Record) *shownMessage {
 	m := &shownMessage{Topic: string(r.Topic), Broker: r.Broker.Name, Queue: int32(r.QueueID), Offset: int64(r.QueueOffset), ID: r.ID(),
 		OffsetID: r.OffsetID(), Tag: r.Property(message.PropertyTags), Keys: strings.Fields(r.Property(message.PropertyKeys)),
 		BornTime: int64(r.BornTimestamp), BornHost: r.BornHost.String(), StoreTime: int64(r.StoreTimestamp),
-		ReconsumeTimes: r.ReconsumeTimes, Properties: map[string]string{}}
-	for name, value := range message.Properties(r.Properties).All {
-		m.Properties[string(name)] = string(value)
-	}
+		ReconsumeTimes: r.ReconsumeTimes, Properties: tableOf(r.Properties)}
 	for _, name := range []string{message.PropertyUniqKey, message.PropertyTags, message.PropertyKeys} {
 		delete(m.Properties, name)
 	}

@@ -3,6 +3,7 @@
 package dump
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -132,10 +133,7 @@ func (o *options) run(stdout, stderr io.Writer) error {
 		return exit.With(exit.Failed, fmt.Errorf("dump: %w", ferr))
 	}
 	if err != nil {
-		if code == exit.OK {
-			code = exit.Store
-		}
-		return exit.With(code, fmt.Errorf("dump: %w", err))
+		return exit.With(cmp.Or(code, exit.Store), fmt.Errorf("dump: %w", err))
 	}
 	if selectors := o.selectors(); o.shown == o.corrupt && selectors != "" {
 		return exit.With(exit.Failed, fmt.Errorf("dump: %s: nothing matches %s", o.part, selectors))

@@ -129,16 +129,12 @@ func (p *printer) fields(v any) {
 
 func (p *printer) write(s string) {
 	p.wrote = true
-	if _, err := p.w.WriteString(s); err != nil && p.err == nil {
-		p.err = err
-	}
+	_, p.err = p.w.WriteString(s) // after an error, a bufio.Writer returns that error for every call
 }
 
 func (p *printer) flush() error {
 	p.endPage()
-	if err := p.w.Flush(); p.err == nil {
-		p.err = err
-	}
+	p.err = p.w.Flush()
 	return p.err
 }
 

@@ -17,14 +17,7 @@ import (
 
 // runTier describes or verifies the tier. It needs no store directory.
 func (o *options) runTier(stdout, stderr io.Writer) error {
-	args := o.settings
-	if o.config != "" {
-		args = append(args, "--config="+o.config)
-	}
-	if o.store != "" {
-		args = append(args, "--store="+o.store)
-	}
-	cfg, _, err := cmdline.Load(args, config.Getenv, os.ReadFile)
+	cfg, _, err := cmdline.Load(o.configArgs(), config.Getenv, os.ReadFile)
 	if err == nil && cfg.Tier == "" {
 		err = errors.New("dump: peregrine.tier is not set; pass the broker's configuration with -c")
 	}

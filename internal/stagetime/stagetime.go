@@ -22,10 +22,13 @@ type Times struct {
 }
 
 // Bounds returns the upper bounds of all buckets but the last, in seconds.
-func Bounds() []float64 {
-	bounds := make([]float64, bucketCount-1)
+func Bounds() []float64 { return BoundsOf(bucketNs, bucketCount) }
+
+// BoundsOf is Bounds for a histogram with other buckets; see Bucket.
+func BoundsOf(unitNs int64, count int) []float64 {
+	bounds := make([]float64, count-1)
 	for i := range bounds {
-		bounds[i] = float64(int64(bucketNs)<<i) / 1e9
+		bounds[i] = float64(unitNs<<i) / 1e9
 	}
 	return bounds
 }

@@ -57,13 +57,7 @@ func certificateIdentities(m *material) (all []identity) {
 }
 
 func verifyNode(chain []*x509.Certificate, roots *x509.CertPool) error {
-	options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), DNSName: NodeName,
-		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
-	for _, certificate := range chain[1:] {
-		options.Intermediates.AddCert(certificate)
-	}
-	_, err := chain[0].Verify(options)
-	return err
+	return verifyWith(chain, x509.VerifyOptions{Roots: roots, DNSName: NodeName, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 }
 
 // secretIdentity derives a key pair, so every holder of the secret has the same one.

@@ -154,7 +154,12 @@ func Outgoing(c *config.TLSConfig, logger *slog.Logger) (func() *tls.Config, err
 // verifyChain verifies a server's certificate except for its names, which is all that Apache
 // RocketMQ does. chain is not empty.
 func verifyChain(chain []*x509.Certificate, roots *x509.CertPool) error {
-	options := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool()}
+	return verifyWith(chain, x509.VerifyOptions{Roots: roots})
+}
+
+// verifyWith verifies the first certificate of chain, with the others as the intermediates.
+func verifyWith(chain []*x509.Certificate, options x509.VerifyOptions) error {
+	options.Intermediates = x509.NewCertPool()
 	for _, certificate := range chain[1:] {
 		options.Intermediates.AddCert(certificate)
 	}

@@ -107,8 +107,7 @@ func (m *messages) add(broker string, v *message.View) (more bool) {
 	item := storedMessage{Broker: broker, Topic: string(v.Topic), Queue: v.QueueID, Offset: v.QueueOffset,
 		ID: v.ID(), OffsetID: v.OffsetID(), Born: v.BornTimestamp, BornHost: v.BornHost.String(),
 		Stored: v.StoreTimestamp, ReconsumeTimes: v.ReconsumeTimes, Properties: [][2]string{}, Internal: [][2]string{}}
-	it := message.Properties(v.Properties)
-	for name, value, ok := it.Next(); ok; name, value, ok = it.Next() {
+	for name, value := range message.Properties(v.Properties).All {
 		list := &item.Properties
 		if message.IsInternalProperty(name) {
 			list = &item.Internal

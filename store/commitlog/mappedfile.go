@@ -1,6 +1,7 @@
 package commitlog
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"sync/atomic"
@@ -70,10 +71,7 @@ func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
 
 func (v *mappedView) close() error {
 	err := v.mapping.Unmap()
-	if cerr := v.file.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, v.file.Close())
 }
 
 // syncRange makes the file offsets [from, to) durable. It uses a ranged msync even if they were
@@ -94,10 +92,7 @@ func (f *mappedFile) syncRange(fsys sysio.FS, from, to int64, pwritten bool) err
 		return err
 	}
 	err = file.Datasync()
-	if cerr := file.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, file.Close())
 }
 
 // fileTable is the log's files, oldest first, contiguous and of equal size. It is immutable; a

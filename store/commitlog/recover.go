@@ -1,6 +1,7 @@
 package commitlog
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -144,9 +145,7 @@ func (l *CommitLog) Rewrite(from, to message.PhyOffset) error {
 		if err == nil && l.set.SyncFlush {
 			err = file.Datasync()
 		}
-		if cerr := file.Close(); err == nil {
-			err = cerr
-		}
+		err = cmp.Or(err, file.Close())
 		if err != nil {
 			return fmt.Errorf("store: rewrite %s: %w", f.path, err)
 		}

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -34,9 +35,8 @@ func Survey(env base.Env, planners ...Planner) (*Layout, *Conversion, error) {
 		next, err := plan(env, lay)
 		if err != nil {
 			return nil, nil, err
-		} else if first == nil {
-			first = next
 		}
+		first = cmp.Or(first, next)
 	}
 	return lay, first, err
 }

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -123,9 +124,7 @@ func (lay *Layout) deferRepairable(err error) error {
 	if !base.Repairable(err) {
 		return err
 	}
-	if lay.repairable == nil {
-		lay.repairable = err
-	}
+	lay.repairable = cmp.Or(lay.repairable, err)
 	return nil
 }
 

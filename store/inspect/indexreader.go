@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"io"
@@ -50,15 +51,10 @@ func indexKeys(v *message.View, scratch []byte, yield func(key []byte, tag bool)
 		yield(compose(key), false)
 	}
 	if keys, ok := message.GetProperty(v.Properties, message.PropertyKeys); ok {
-		for len(keys) > 0 {
-			n := 0
-			for n < len(keys) && keys[n] != message.KeySeparator {
-				n++
+		for key := range bytes.SplitSeq(keys, []byte{message.KeySeparator}) {
+			if len(key) > 0 {
+				yield(compose(key), false)
 			}
-			if n > 0 {
-				yield(compose(keys[:n]), false)
-			}
-			keys = keys[min(n+1, len(keys)):]
 		}
 	}
 	if tags, ok := message.GetProperty(v.Properties, message.PropertyTags); ok {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strconv"
 
 	"peregrine/broker/state/statefile"
@@ -40,12 +41,7 @@ func (s *Service) localKeys() (keys []catalog.Key) {
 
 // isEmpty reports whether the tables have nothing that the catalog could overwrite.
 func (s *Service) isEmpty() bool {
-	for _, key := range s.localKeys() {
-		if !s.local(key).Implicit {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(s.localKeys(), func(key catalog.Key) bool { return !s.local(key).Implicit })
 }
 
 func (s *Service) isInThisCatalog(p position) bool {

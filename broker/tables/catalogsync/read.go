@@ -1,6 +1,7 @@
 package catalogsync
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -57,9 +58,7 @@ func (s *Service) refresh(ctx context.Context) error {
 			s.merge(u)
 			return nil
 		}
-		if first == nil {
-			first = err
-		}
+		first = cmp.Or(first, err)
 		if !retry.Sleep(ctx) {
 			return fmt.Errorf("the catalog needs a majority of the controllers, which keep the cluster's topics, groups, "+
 				"users and settings: %w", first)

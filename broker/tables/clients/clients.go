@@ -196,11 +196,7 @@ func (g *ConsumerGroup) Subscriptions() map[string]*filter.Subscription {
 	return *g.subscriptions.Load()
 }
 
-func (r *Registry) find(group string) *ConsumerGroup {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return r.consumers[group]
-}
+func (r *Registry) find(group string) *ConsumerGroup { return r.LookupGroup([]byte(group)) }
 
 // ConsumerIDs returns the client ids of a group's members, sorted and each once. A client that has
 // connected again may still have its old connection, and takes only the first share of the queues

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"maps"
 	"slices"
 
 	"peregrine/broker/tables/acl"
@@ -56,7 +57,6 @@ func (r *Registry) leaveAll(conn ConnID) (changed []string) {
 // few seconds.
 func (r *Registry) Scan(now message.Millis) {
 	silent := make(map[ConnID]Client)
-	var late []string
 	r.change.Lock()
 	for conn, m := range r.connections {
 		for group := range m.producers {
@@ -73,10 +73,8 @@ func (r *Registry) Scan(now message.Millis) {
 		}
 		r.forget(conn, m)
 	}
-	for group := range r.pending {
-		late = append(late, group)
-		delete(r.pending, group)
-	}
+	late := slices.Collect(maps.Keys(r.pending))
+	clear(r.pending)
 	r.change.Unlock()
 	for _, c := range silent {
 		r.logger.Warn("closing connection after heartbeat timeout", "client", c.ID, "remote", c.Remote,

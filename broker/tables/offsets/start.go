@@ -33,7 +33,11 @@ func (t *Positions) IsNew(group, topic []byte) bool {
 // StartsAtFirst reports whether a group that has no offset in a queue must read it from its first
 // message, whatever its clients ask for.
 func (t *Positions) StartsAtFirst(group, topic []byte, id message.QueueID) bool {
-	return !t.IsNew(group, topic) && !t.has(group, topic, id)
+	if t.IsNew(group, topic) {
+		return false
+	}
+	_, known := t.entry(group, topic, id)
+	return !known
 }
 
 // LeaveUndecided records that a queue had its messages before the group was there, so that
@@ -43,13 +47,4 @@ func (t *Table) LeaveUndecided(by account.ID, group, topic Named, id message.Que
 	if t.log.Leads() {
 		t.add(by, string(group.NameBytes()), string(topic.NameBytes()), id, undecided, ifAbsent, group, topic)
 	}
-}
-
-func (t *Positions) has(group, topic []byte, id message.QueueID) (known bool) {
-	if p := t.find(group, topic); p != nil {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		_, known = p.search(id)
-	}
-	return known
 }

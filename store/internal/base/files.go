@@ -1,6 +1,7 @@
 package base
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -85,20 +86,12 @@ func SetLength(fsys sysio.FS, path string, n int64) error {
 		return err
 	}
 	err = f.Truncate(n)
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, f.Close())
 }
 
 // ReadPrefix reads the start of a file into b. If the file is shorter, the rest of b is unchanged.
 func ReadPrefix(fsys sysio.FS, path string, b []byte) error {
-	file, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	if _, err := file.ReadAt(b, 0); err != nil && err != io.EOF {
+	if _, err := sysio.ReadFileAt(fsys, path, b, 0); err != io.EOF {
 		return err
 	}
 	return nil
@@ -119,10 +112,7 @@ func CopyFile(fsys sysio.FS, from, to string, size int64) error {
 	if err == nil {
 		err = out.Sync()
 	}
-	if cerr := out.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, out.Close())
 }
 
 // CopyBytes copies the first size bytes of in to out.
@@ -293,14 +283,7 @@ func ZeroTail(file sysio.File, at, size int64) error {
 }
 
 // AllZero reports whether b contains only zeros.
-func AllZero(b []byte) bool {
-	for _, c := range b {
-		if c != 0 {
-			return false
-		}
-	}
-	return true
-}
+func AllZero(b []byte) bool { return TrimmedLen(b) == 0 }
 
 // WriteSynced overwrites a file in place and syncs it. It reuses the file's block, so it works on a
 // full disk.
@@ -316,8 +299,5 @@ func WriteSynced(fsys sysio.FS, path, text string) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	return err
+	return cmp.Or(err, f.Close())
 }

@@ -1,6 +1,7 @@
 package pebbledb
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -131,9 +132,7 @@ func (d *disk) read(err error) error {
 	if err != nil && err != io.EOF && !errors.Is(err, fs.ErrNotExist) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		if d.readErr == nil {
-			d.readErr = err
-		}
+		d.readErr = cmp.Or(d.readErr, err)
 	}
 	return err
 }

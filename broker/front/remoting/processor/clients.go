@@ -2,7 +2,6 @@ package processor
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 
 	"peregrine/broker/filter"
@@ -279,13 +278,9 @@ func (s *service) subscriptionByConsumer(_ *Request, h wire.TopicGroupRequestHea
 // topicConsumeByWho serves QUERY_TOPIC_CONSUME_BY_WHO (300). It lists the groups that subscribe to
 // the topic or have offsets for it.
 func (s *service) topicConsumeByWho(_ *Request, h wire.TopicRequestHeader) wire.Reply {
-	all := make(map[string]bool)
-	for _, list := range [][]string{s.Clients.GroupsOf(h.Topic), s.Offsets.GroupsOf(h.Topic)} {
-		for _, group := range list {
-			all[group] = true
-		}
-	}
+	all := slices.Concat(s.Clients.GroupsOf(h.Topic), s.Offsets.GroupsOf(h.Topic))
+	slices.Sort(all)
 	return success(nil, wire.EncodeBody(struct {
 		GroupList []string `json:"groupList"`
-	}{slices.Sorted(maps.Keys(all))}))
+	}{slices.Compact(all)}))
 }

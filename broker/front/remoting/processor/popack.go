@@ -67,9 +67,7 @@ func (s *service) batchAckMessage(r *Request) wire.Reply {
 		h := pop.Handle{Ordered: a.ReviveQueue == OrderedReviveQueue, QueueID: message.QueueID(a.QueueID),
 			PopTime: message.Millis(a.PopTime), Invisible: message.Millis(a.Invisible)}
 		a.Topic, h.Retry = wire.PopBaseTopic(a.Group, a.Topic)
-		if h.Retry == 0 {
-			h.Retry = a.Retry[0] - '0'
-		}
+		h.Retry = cmp.Or(h.Retry, a.Retry[0]-'0')
 		if err := r.Access.AuthorizeNames(&a.Group, a.Topic); err != nil {
 			return err.Reply()
 		}
