@@ -2,7 +2,6 @@ package pop
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,25 +12,6 @@ import (
 )
 
 func byUser(name string) func(*Request) { return func(r *Request) { r.Account = account.User(name) } }
-
-func TestUnsentResultsLeaveRoomForAnotherUser(t *testing.T) {
-	run(t, func(f *fixture) {
-		f.results.memory.SetCeiling(1 << 20)
-		f.put(0, strings.Repeat("x", 50_000))
-		finds := func(user string, i int) bool {
-			res := new(Result)
-			f.t.Cleanup(res.Release)
-			f.ok(f.Pop(f.t.Context(), request(byUser(user), group(fmt.Sprint(user, i))), res))
-			return res.Found
-		}
-		for i := 0; finds("greedy", i); i++ {
-			if i == 100 {
-				f.t.Fatal("greedy has met no limit")
-			}
-		}
-		f.equal("modest gets its message", finds("modest", 0), true)
-	})
-}
 
 type watchedAppender struct {
 	Appender

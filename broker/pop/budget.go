@@ -2,7 +2,6 @@ package pop
 
 import (
 	"sync"
-	"sync/atomic"
 
 	"peregrine/broker/tables/clients"
 	"peregrine/internal/account"
@@ -101,60 +100,6 @@ func count[K comparable](m *map[K]int64, key K, n int64) int64 {
 	return n
 }
 
-// resultBudget bounds the memory of the records that workers have read for pops, and that are not
-// yet sent to the clients. A search on an event loop only views records, and takes no memory.
-type resultBudget struct {
-	memory *budget.Pool
-	freed  atomic.Pointer[chan struct{}] // closed by the next release
-}
-
-// take reserves n bytes. A record of any size fits if nothing is reserved.
-func (b *resultBudget) take(by account.ID, n int64) bool {
-	if b.memory.Take(by, n) {
-		return true
-	}
-
-	// The record does not fit. Admit it all the same if nothing else is reserved, since a record
-	// that is larger than the whole limit would otherwise block its queue forever.
-	if b.memory.Used() > 0 {
-		return false
-	}
-	b.memory.Add(by, n)
-	return true
-}
-
-func (b *resultBudget) release(by account.ID, n int64) {
-	b.memory.Add(by, -n)
-
-	// There is rarely a waiter, so load before the more expensive swap. Only the release that gets
-	// the channel closes it.
-	if b.freed.Load() != nil {
-		if c := b.freed.Swap(nil); c != nil {
-			close(*c)
-		}
-	}
-}
-
-// room returns a channel that is closed when n bytes may fit.
-func (b *resultBudget) room(by account.ID, n int64) <-chan struct{} {
-	c := make(chan struct{})
-
-	// All waiters share one channel. The loop repeats if a release takes it away in between.
-	for !b.freed.CompareAndSwap(nil, &c) {
-		if shared := b.freed.Load(); shared != nil {
-			c = *shared
-			break
-		}
-	}
-
-	// Check again: a release that came before the channel was there has closed nothing.
-	if b.memory.Used() == 0 || b.memory.Fits(by, n) {
-		c = make(chan struct{})
-		close(c)
-	}
-	return c
-}
-
 // Result is the outcome of a pop. It must be released, and its owner must not wait for a client
 // before that; see store.Views.
 type Result struct {
@@ -168,45 +113,19 @@ type Result struct {
 	// Rest is the number of messages that remain in the queues that were read.
 	Rest int64
 
-	views    store.Views
-	bytes    int // of Messages
-	budget   *resultBudget
-	account  account.ID
-	reserved int64
+	views store.Views
+	bytes int // of Messages
 }
 
 // ReleaseRecords releases the result, but keeps Messages. It is for a caller that has replaced the
 // records that it still needs with copies.
-func (res *Result) ReleaseRecords() {
-	res.views.Release()
-	res.unreserve(res.reserved)
-}
+func (res *Result) ReleaseRecords() { res.views.Release() }
 
 // Release empties the result for reuse. Its views become invalid. Search calls it first.
 func (res *Result) Release() {
-	res.ReleaseRecords()
+	res.views.Release()
 	clear(res.Messages)
 	*res = Result{Messages: res.Messages[:0], views: res.views}
-}
-
-// reserve takes the memory for a record of that size from the budget, if a worker reads it.
-func (res *Result) reserve(size int) bool {
-	if res.views.Mode == store.NonBlocking {
-		return true
-	}
-	ok := res.budget.take(res.account, copies*int64(size))
-	if ok {
-		res.reserved += copies * int64(size)
-	}
-	return ok
-}
-
-// unreserve returns up to n bytes to the budget.
-func (res *Result) unreserve(n int64) {
-	if n = min(n, res.reserved); n > 0 {
-		res.reserved -= n
-		res.budget.release(res.account, n)
-	}
 }
 
 // recentSet remembers the latest messages that were retried early, while an earlier handle of

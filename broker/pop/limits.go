@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// fetchPoll is how often, in milliseconds, a pop or a retry that waits for the tier or for
-	// memory looks again.
+	// fetchPoll is how often, in milliseconds, a pop or a retry that waits for the disk or the
+	// tier looks again.
 	fetchPoll = 100
 	// diskWaitsMax is how many queues a search leaves waiting for the disk before it tries only
 	// those with recent messages.

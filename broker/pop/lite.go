@@ -18,7 +18,7 @@ import (
 
 // Lite decides what the consumers of lite topics get; see package lite. A subscription for each
 // lite topic would take too much memory. This package still checks, holds and wakes their pops,
-// reads the records within its budget, and stores dead letters. No event loop calls the methods.
+// reads the records, and stores dead letters. No event loop calls the methods.
 type Lite interface {
 	// Search adds messages to a pop's result through t. It returns the list in which the pop is to
 	// wait if the result stays empty.

@@ -21,7 +21,6 @@ func (s *Service) Peek(group, topic string, id message.QueueID, count int, res *
 	}
 
 	// The empty subscription only lets search.read reach the service. It is never registered.
-	res.budget = &s.results
 	res.views.Mode = store.Blocking
 	p := search{r: &Request{Count: count}, res: res, mode: store.Blocking, sub: &subscription{s: s}, work: scanUnitsMax}
 	units := make([]store.Unit, CountMax)

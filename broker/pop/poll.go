@@ -35,8 +35,8 @@ type Poll struct {
 	// with the same attempt id came later.
 	arrival Mark
 	waiter  waiter
-	// sideWait is set while the pop is parked outside the waitList, because it waits for memory,
-	// the disk or the tier.
+	// sideWait is set while the pop is parked outside the waitList, because it waits for the disk
+	// or the tier.
 	sideWait  *sideWait
 	held      bool // it counts against the limits of held pops
 	cancelled atomic.Bool
@@ -264,31 +264,27 @@ func (r *Request) Bytes() int64 {
 // Park sets no timeout, so the caller must end the wait in time; see WaitMax. After an error, p is
 // not parked.
 //
-// hot: 0 allocs, unless p waits for memory, the disk or the tier.
+// hot: 0 allocs, unless p waits for the disk or the tier.
 func (s *Service) Park(p *Poll) *wire.Error {
 	if err := s.Hold(p); err != nil {
 		return err
 	}
 
-	// In the first two cases the pop lacks memory, or waits for a read from the disk or the tier. A
-	// new message would not help, and in the waitList the pop would be woken at once, because its
-	// queue is still marked as ready. So the pop waits for what it lacks, and passes any wake-up on
-	// to a pop that can use it.
-	switch last := &p.search; {
-	case last.needs > 0:
-		p.sideWait = startSideWait(p.Waker, s.results.room(p.Account, last.needs))
-		s.PassOn(p)
-	case last.unread.fetched != nil:
+	// If the pop waits for a read from the disk or the tier, a new message would not help. In the
+	// waitList the pop would be woken at once, because its queue is still marked as ready. So the
+	// pop waits for that read, and passes any wake-up on to a pop that can use it.
+	last := &p.search
+	if last.unread.fetched != nil {
 		p.sideWait = startSideWait(p.Waker, last.unread.fetched)
 		s.PassOn(p)
-	default:
-		p.waiter = waiter{id: p.QueueID, waker: p.Waker}
-		last.waits.park(&p.waiter)
-		// The broker may have lost its role or begun to stop since the search. WakeAll may then
-		// have run before this pop was in the list, so wake the list again.
-		if !s.isMaster() || s.stopping.Load() {
-			last.waits.wakeAll()
-		}
+		return nil
+	}
+	p.waiter = waiter{id: p.QueueID, waker: p.Waker}
+	last.waits.park(&p.waiter)
+	// The broker may have lost its role or begun to stop since the search. WakeAll may then have
+	// run before this pop was in the list, so wake the list again.
+	if !s.isMaster() || s.stopping.Load() {
+		last.waits.wakeAll()
 	}
 	return nil
 }

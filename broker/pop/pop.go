@@ -133,7 +133,6 @@ type Service struct {
 	state      memoryShare  // memory of the subscriptions and their deliveries
 	holds      memoryShare  // memory of the held pops
 	heldCounts tenantShares // of maxPopPollingSize
-	results    resultBudget
 	superseded recentSet
 	orphans    orphans
 	urgent     urgentCopies
@@ -166,7 +165,6 @@ func Open(o Options) (*Service, error) {
 	s.heldCounts.shares = o.Ledgers.SharesOf(0) // Configure sets the limit
 	s.heldCounts.shares.Generous = true
 	s.holds.memory = o.Ledgers.Open(budget.HeldPops)
-	s.results.memory = o.Ledgers.Open(budget.PopResults)
 	s.Configure(o.Config)
 
 	cluster := []byte(o.Config.BrokerClusterName)

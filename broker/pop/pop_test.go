@@ -180,7 +180,6 @@ func TestEndedPopTakesNothing(t *testing.T) {
 		f.pop("a")
 		found = f.notify(waiting(time.Second))
 		f.equal("notification", found, false)
-		f.equal("reserved", f.results.memory.Used(), 0)
 	})
 }
 
@@ -335,16 +334,6 @@ func TestLimits(t *testing.T) {
 		f.sleep(10 * time.Second)
 		f.equal("in flight", f.Service.Stats().InFlight, 0)
 		f.equal("stopped early", len(handles) < 10, true)
-	})
-	run(t, func(f *fixture) {
-		f.results.memory.SetCeiling(1)
-		f.put(0, "a", "b")
-		var res Result
-		f.ok(f.Pop(f.t.Context(), request(), &res)) // only workers take memory, and they make a group's first pop
-		held := f.hold(group("H"))
-		f.equal("without memory", []string{describe(&res), ended(held)}, "[a waiting]")
-		res.Release()
-		f.equal("with memory", ended(held), "a b")
 	})
 	run(t, func(f *fixture) {
 		f.put(0, "a", "b", "c")

@@ -22,13 +22,10 @@ type search struct {
 	arrival Mark // of the Poll
 
 	// The outcome of the last run, which tells Park whether and for what to wait.
-	sub   *subscription
-	waits *waitList
-	found bool // by a probe
-	// needs is the memory that a record needed and did not get, because the results of other pops
-	// hold it. Park then waits for that memory.
-	needs     int64
-	needsRoom int // see Poll.NeedsRoom
+	sub       *subscription
+	waits     *waitList
+	found     bool // by a probe
+	needsRoom int  // see Poll.NeedsRoom
 	unread    unreadable
 
 	dead, deadBytes int // see Poll.DeadLettered
@@ -110,8 +107,6 @@ func (p *search) warnIfUnordered() {
 func (p *search) beginRun() {
 	p.w = p.sub.s.scratches.Get().(*scratch)
 	p.w.entries = p.w.entries[:0]
-	p.res.budget = &p.sub.s.results
-	p.res.account = p.r.Account
 	p.now = p.sub.s.o.Store.Now()
 	p.work = scanUnitsMax
 
@@ -282,7 +277,7 @@ func (p *search) collect() *wire.Error {
 		if err := p.repeatAttempt(); err != nil {
 			return err
 		}
-		mustWait := p.needs > 0 || p.needsRoom > 0 || p.unread.onDisk()
+		mustWait := p.needsRoom > 0 || p.unread.onDisk()
 		if p.found || len(p.w.entries) > 0 || mustWait {
 			return nil
 		}

@@ -158,7 +158,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 		source, offset = p.sub.placeOf(earlier)
 	}
 
-	// The size is needed before the read, to reserve memory for it.
+	// The size is needed before the read, to see whether the record fits.
 	u, err := res.views.Resolve(source, offset, u)
 	if err != nil && !isMissing(err) {
 		return nil, p.leave(err)
@@ -193,7 +193,7 @@ func (p *search) read(source *store.Queue, offset message.QueueOffset, u store.U
 	return m, taken
 }
 
-// fits reports whether the result can take a record of that size, and if so reserves its memory.
+// fits reports whether the result can take a record of that size.
 func (p *search) fits(size int) bool {
 	res := p.res
 	switch total := res.bytes + size; {
@@ -201,9 +201,6 @@ func (p *search) fits(size int) bool {
 		// The first message is exempt from these limits, or a large message could never be popped.
 	case p.r.RoomBytes > 0 && total > p.r.RoomBytes:
 		p.needsRoom = size
-	case !res.reserve(size):
-		// Other pops hold all the memory, so this pop returns what it has, or waits for memory.
-		p.needs = copies * int64(size)
 	default:
 		return true
 	}
@@ -269,17 +266,12 @@ func (p *search) leave(cause error) outcome {
 	return left
 }
 
-// copies is how many times a record is in memory at most: in the result and in the response.
-const copies = 2
-
 // dropLast undoes a read.
 func (res *Result) dropLast() {
 	last := len(res.Messages) - 1
-	size := res.Messages[last].size
+	res.bytes -= res.Messages[last].size
 	res.Messages = slices.Delete(res.Messages, last, last+1)
 	res.views.Unread()
-	res.bytes -= size
-	res.unreserve(copies * int64(size))
 }
 
 // isMissing reports whether a message is deleted or corrupt, so that reading it again cannot help.

@@ -174,15 +174,15 @@ func (l *waitList) count(id message.QueueID, all bool) int {
 	return int(l.held[id])
 }
 
-// sideWait is the wait of a pop that has found a message but cannot take it yet: it waits for
-// memory for its result, or for a read from the disk or the tier. Unlike a wait for a new message,
+// sideWait is the wait of a pop that has found a message but cannot take it yet: it waits for a
+// read from the disk or the tier. Unlike a wait for a new message,
 // that is rare, and so each may have a goroutine.
 type sideWait struct {
 	ended   atomic.Bool
 	stopped chan struct{}
 }
 
-// startSideWait calls waker when done is closed, which signals the memory or the read that a pop
+// startSideWait calls waker when done is closed, which signals the end of the read that a pop
 // waits for. It calls waker after fetchPoll ms at the latest, so that the pop also looks at its
 // other queues.
 func startSideWait(waker Waker, done <-chan struct{}) *sideWait {

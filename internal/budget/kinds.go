@@ -13,7 +13,6 @@ const (
 	Jobs
 	HeldPulls
 	HeldPops
-	PopResults
 	GatedSends
 	DelayedSends
 	ClientCalls
@@ -99,7 +98,6 @@ var kinds = [kindCount]row{
 	Jobs:             {metric: "control_bytes", name: "the requests that wait for a worker", copies: 4},
 	HeldPulls:        {metric: "held_pull_bytes", name: "the held pulls"},
 	HeldPops:         {metric: "held_pop_bytes", name: "the held pops"},
-	PopResults:       {metric: "pop_result_bytes", name: "the results of pops"},
 	GatedSends:       {metric: "waiting_send_bytes", name: "the sends that wait for a sync or a slave", copies: 4},
 	DelayedSends:     {metric: "delayed_send_bytes", name: "the responses that a quota delays"},
 	ClientCalls:      {metric: "client_call_bytes", name: "the pending calls to clients"},

@@ -127,7 +127,7 @@ func (r *receiver) encodeOffLoop() {
 	// a control worker, which pauses the jobs of a connection whose client does not read.
 	nc, size := c.conn.front.Net, r.recordBytes
 	nc.Reserve(size)
-	c.onGoroutine(0, work, func(err error) {
+	c.onGoroutine(size, work, func(err error) {
 		if !nc.Closed() {
 			nc.Release(size)
 		}
@@ -177,8 +177,7 @@ func (r *receiver) sendPiece(piece []encodedMessage) {
 		return
 	}
 	if isFirst {
-		// The copies count for this connection. They are kept until the client has read them, and a
-		// slow client must not use up the memory of other consumers' pops.
+		// The copies count for this connection. They are kept until the client has read them.
 		r.pop.Result.ReleaseRecords()
 		stream.Charge(r.recordBytes)
 	}
