@@ -2,6 +2,7 @@ package broker_test
 
 import (
 	"reflect"
+	"slices"
 	"testing"
 
 	"peregrine/broker/front/frontend"
@@ -54,4 +55,47 @@ func connectionsBehind(b *Broker) (count int) {
 		<-done
 	}
 	return count
+}
+
+func TestPromptConsumersAreServedWhileSlowReadersHoldTheBudget(t *testing.T) {
+	t.Parallel()
+	const budgetBytes = 32 << 20
+	sizes := []int{100_000, 600_000, 2_000_000}
+	for _, place := range []string{"memory", "disk"} {
+		t.Run(place, func(t *testing.T) {
+			b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(budgetBytes)),
+				With("mappedFileSizeCommitLog=16777216", "peregrine.eventLoops=1"))
+			b.AddTopic("T", "", 1)
+			for _, size := range sizes {
+				b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, size))
+			}
+			if place == "disk" {
+				b.Restart(b.Disk)
+			}
+
+			// The reservation stands for clients that read just fast enough not to be closed.
+			b.Connect().Pull(PullHeader("T", 0, 3, "*"))
+			loop, reserved := b.Parts().Front.Loops()[0], make(chan struct{})
+			loop.Post(frontend.TaskFunc(func() {
+				slices.Collect(loop.Conns)[0].Net.Reserve(budgetBytes / 10 * 8)
+				close(reserved)
+			}))
+			<-reserved
+
+			c, sdk := b.Connect(), b.DialGRPC("c")
+			pop, receive := PopHeader("G", "T", 20_000), ReceiveOf("T", "H")
+			pop.MaxMsgNums = 1
+			receive.BatchSize = 1
+			for offset, size := range sizes {
+				pull := PullHeader("T", 0, int64(offset), "*")
+				pull.MaxMsgNums = 1
+				for protocol, response := range map[string]*wire.Command{"pop": c.Call(wire.RequestPopMessage, pop, nil), "pull": c.Pull(pull)} {
+					if len(response.Body) < size {
+						t.Fatalf("a %s of %d bytes got code %d: %s", protocol, size, response.Code, response.Remark)
+					}
+				}
+				testutil.Equal(t, "bytes received by gRPC", len(sdk.Receive(receive, 1)[0].Body), size)
+			}
+		})
+	}
 }

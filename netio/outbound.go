@@ -101,10 +101,10 @@ func (c *Conn) Admit(size int) bool {
 //
 // hot: 0 allocs, and no lock unless the server is congested.
 func (c *Conn) ResponseBytesMax() int {
-	switch outbound := c.loop.srv.outbound; {
+	switch s := c.loop.srv; {
 	case !c.congested():
 		return 0
-	case outbound.Used() > outbound.Limit()/4*3:
+	case s.outbound.Used()+s.preparing.Used() > s.outbound.Limit()/4*3:
 		return progressBytes
 	}
 	return LargeResponseBytes

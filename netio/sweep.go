@@ -156,22 +156,29 @@ func (l *Loop) unpark(c *Conn) {
 // clients never leave l.watched. All loops together add at most one slowly read response per
 // stallTimeout, and the ledger still enforces the budget.
 func (l *Loop) grantOverdraft() {
-	if c := l.overdrawn; c != nil && c.phase != phaseClosed && c.pending+c.reservedLarge > 0 {
-		if sinceStart()-l.overdrawnAt < int64(stallTimeout)*int64(len(l.srv.loops)) {
+	if c := l.overdrawn; c != nil && c.phase != phaseClosed {
+		// The handler uses the grant in the connection's turn, or when a worker has read the
+		// records.
+		willUseGrant := c.mayOverdraw && (c.turn.hasWork || c.InFlight > 0)
+		isInTime := sinceStart()-l.overdrawnAt < int64(stallTimeout)*int64(len(l.srv.loops))
+		if isInTime && (willUseGrant || c.hasOutput()) {
 			return
 		}
-		c.slow = true
+		c.slow = c.hasOutput()
+		c.mayOverdraw = false
 	}
 	l.overdrawn = nil
 	for _, c := range slices.Backward(l.watched) {
-		waitsOnlyForRoom := c.parked && c.needsRoom && c.pending+c.reservedLarge == 0
+		waitsOnlyForRoom := c.parked && c.needsRoom && !c.hasOutput()
 		if waitsOnlyForRoom && !c.slow && !c.Closed() {
 			l.overdrawn = c
 			l.overdrawnAt = sinceStart()
 			c.mayOverdraw = true
 			l.unpark(c)
-			c.mayOverdraw = false
 			return
 		}
 	}
 }
+
+// hasOutput reports whether c holds a part of the outbound budget, or has reserved it.
+func (c *Conn) hasOutput() bool { return c.pending+c.queued+c.reservedLarge > 0 }

@@ -1,12 +1,14 @@
 package pop
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"peregrine/internal/account"
+	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
 	"peregrine/wire"
@@ -145,5 +147,31 @@ func TestRetryPausesAfterAFailedPrefetch(t *testing.T) {
 		repair()
 		f.sleep(time.Minute)
 		f.pop("a'")
+	})
+}
+
+// Each queue has more messages than two pops take, so no queue runs empty before its next turn.
+func TestGroupThatCatchesUpReadsItsQueuesInTurn(t *testing.T) {
+	run(t, func(f *fixture) {
+		const queues = 8
+		for id := range message.QueueID(queues) {
+			f.put(id, "a", "b", "c", "d", "e")
+		}
+		gate := f.evict()
+		first := f.hold(atMost(1))
+		f.expectUnlocked()
+		gate.Open()
+		f.equal("the pop that has waited", ended(first), "a")
+
+		var res Result
+		defer res.Release()
+		var order []message.QueueID
+		for range queues {
+			f.ok(f.Pop(f.t.Context(), request(atMost(1)), &res))
+			order = append(order, res.Messages[0].Handle.QueueID)
+		}
+		for i, id := range order {
+			f.equal(fmt.Sprint("queue number ", i, " of ", order), id, (order[0]+message.QueueID(i))%queues)
+		}
 	})
 }

@@ -121,6 +121,10 @@ var (
 	// connection. The scheduler counts a connection as busy from this size on.
 	resultInTurnBytes = shrink.Limit("frontend.resultInTurnBytes", 16<<10, 256)
 
+	// unreservedResultBytesMax is the largest result that a worker reads for a pop without a
+	// reservation; see netio.Conn.Reserve.
+	unreservedResultBytesMax = shrink.Limit("frontend.unreservedResultBytesMax", 1<<20, 1024)
+
 	// batchAcksMax is how many POP acks of different requests share a log record.
 	batchAcksMax = shrink.Limit("frontend.batchAcksMax", 1024, 1)
 )

@@ -137,13 +137,19 @@ func (p *Pop) Run(*Worker) Outcome {
 }
 
 func (p *Pop) search(mode store.ReadMode) Outcome {
+	limit := p.conn.Net.ResponseBytesMax()
+	if mode == store.Blocking {
+		// A worker reads a larger message only after the loop has reserved memory for it. Otherwise
+		// all workers could do so at the same time, and their results would exceed the budget.
+		limit = cmp.Or(limit, unreservedResultBytesMax)
+	}
 	p.RoomBytes = 0
-	if limit := p.conn.Net.ResponseBytesMax(); limit > 0 && !p.Probe {
+	if limit > 0 && !p.Probe {
 		p.RoomBytes = max(limit, p.needsRoom) // Try has admitted needsRoom
 	}
 	waits, err := p.service().Search(&p.Poll, mode)
 	if err == pop.ErrWouldBlock {
-		return Outcome{Next: NeedsWorker}
+		return Outcome{Next: NeedsWorker, Bytes: p.needsRoom}
 	}
 	p.chargeQuota()
 	p.needsRoom = p.NeedsRoom()

@@ -50,7 +50,7 @@ const (
 	Responded             // Run has called Conn.Respond, or arranged for that
 	Again                 // Reader.Try follows
 
-	NeedsWorker // a control worker, behind the other jobs of the connection
+	NeedsWorker // a control worker, behind the other jobs of the connection; reserves Outcome.Bytes
 	NeedsReader // a cold reader, once the connection has room for Outcome.Bytes
 	AwaitsTier  // until Outcome.Fetched is closed
 
@@ -164,9 +164,13 @@ func (r *Request) follow(o Outcome) {
 	case Again:
 		r.follow(r.retry())
 	case NeedsWorker:
-		err = r.conn.Loop.server.pool.submit(r)
+		err = r.submit(o.Bytes, r.conn.Loop.server.pool.submit)
 	case NeedsReader:
-		err = r.read(o.Bytes)
+		if r.conn.Net.Admit(o.Bytes) {
+			err = r.submit(o.Bytes, r.conn.Loop.server.pool.submitRead)
+		} else {
+			r.wait(Outcome{Next: AwaitsRoom})
+		}
 	case AwaitsTier:
 		err = r.awaitTier(o.Fetched)
 	default:
@@ -275,19 +279,15 @@ func (r *Request) followWorker() {
 	}
 }
 
-// read passes r to a cold reader. The bytes that it reserves limit a connection to a few at a time.
-func (r *Request) read(bytes int) *wire.Error {
-	c := r.conn
-	if !c.Net.Admit(bytes) {
-		r.wait(Outcome{Next: AwaitsRoom})
-		return nil
+// submit passes r to a worker, and reserves the bytes of its response. The reservations limit a
+// connection to a few cold reads at a time.
+func (r *Request) submit(bytes int, pass func(*Request) *wire.Error) *wire.Error {
+	err := pass(r)
+	if err == nil {
+		r.reserved = bytes
+		r.conn.Net.Reserve(bytes)
 	}
-	if err := c.Loop.server.pool.submitRead(r); err != nil {
-		return err
-	}
-	r.reserved = bytes
-	c.Net.Reserve(bytes)
-	return nil
+	return err
 }
 
 // start runs f on a goroutine, unless the connection has too many. A request can outlive its

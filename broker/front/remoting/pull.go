@@ -28,6 +28,7 @@ type pullRequest struct {
 	enc         wire.Encoding
 	wasTried    bool
 	wasDeferred bool
+	wasCharged  bool           // a result that writeCold drops is not charged again
 	holdUntil   message.Millis // steady time; 0 until the pull first waits
 
 	cold         *fetch.Result   // what Run has read, until Try or End
@@ -250,7 +251,8 @@ func (r *pullRequest) End(err *wire.Error) {
 
 // hot: 0 allocs.
 func (r *pullRequest) chargeQuota(res *fetch.Result) {
-	if res.Messages > 0 && r.conn.server.quotas.Version() != 0 {
+	if res.Messages > 0 && !r.wasCharged && r.conn.server.quotas.Version() != 0 {
+		r.wasCharged = true
 		meters := r.meters()
 		meters.Charge(res.Messages, res.Bytes)
 	}

@@ -235,7 +235,11 @@ func TestOrderedPopGoesOnAfterACorruptBody(t *testing.T) {
 	c, h := b.Connect(), PopHeader("G", "T", 20_000)
 	h.Order = true
 	reader(func() (got [][]byte) {
-		for _, m := range c.ParsePop(h, c.Call(wire.RequestPopMessage, h, nil)) {
+		popped := c.ParsePop(h, c.Call(wire.RequestPopMessage, h, nil))
+		if len(popped) > 1 {
+			t.Errorf("one pop got %d messages, so the last has overtaken the unreadable message", len(popped))
+		}
+		for _, m := range popped {
 			c.MustCall(wire.RequestAckMessage, &m.Ack, "")
 			got = append(got, []byte(m.Text))
 		}
@@ -272,7 +276,7 @@ func TestPopLoadsLargeBodiesWithoutItsLock(t *testing.T) {
 
 	// The reads of the header and of the properties pass, and the read of the body hangs.
 	gate := NewGate(t)
-	disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "*/commitlog/*", After: 2, Gate: gate})
+	disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/commitlog/*", After: 2, Gate: gate})
 	slow.Write(slow.FrameOf(wire.RequestPopMessage, h))
 	gate.Await(t, 1)
 	other.MustCall(wire.RequestAckMessage, &first[0].Ack, "")
@@ -359,4 +363,52 @@ func TestManyConsumersOfLargeMessagesKeepTheirConnections(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Without the bytes of those results being counted as gone, the workers would pause for ever.
+func TestResultsForClosedConnectionsDoNotStopTheWorkers(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := Start(t, OnDisk(disk), WithGRPC(), WithOptions(WithNetworkBudget(4<<20)), With("mappedFileSizeCommitLog=262144"))
+	bodies := storeBodies(b, "", 200_000)
+	b.Admin.FillLog(b)
+	b.Restart(disk)
+	for range 3 { // the limit is a sixteenth of the budget
+		gate := NewGate(t)
+		remove := disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/commitlog/" + FirstFile, Gate: gate})
+		c := b.Connect()
+		c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, PullHeader("T", 0, 0, "*")))
+		gate.Await(t, 1)
+		open := b.Stats().Network.Connections
+		c.Close()
+		testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Connections < open })
+		remove()
+		gate.Open()
+	}
+	readers["pull"](b, "G", "").expect(t, "a later pull", bodies)
+}
+
+// The records of the later pieces must be copies, because the views are released after the first.
+func TestInflatedPiecesKeepTheirBodies(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithGRPC(), With(roomyFiles))
+	b.AddTopic("T", "", 1)
+	h := SendHeader("T", 0, "")
+	h.SysFlag = message.SysFlagCompressed
+	var bodies [][]byte
+	for n := range 8 {
+		bodies = append(bodies, bodyOf(n, 150_000))
+		var packed bytes.Buffer
+		w := zlib.NewWriter(&packed)
+		w.Write(bodies[n])
+		w.Close()
+		b.Admin.MustSend(h, packed.Bytes())
+	}
+	b.Restart(b.Disk) // so that the views are in pooled buffers, which other consumers reuse
+	var consumers sync.WaitGroup
+	for i := range 8 {
+		next := readers["gRPC with a small window"](b, fmt.Sprint("G", i), "")
+		consumers.Go(func() { next.expect(t, "inflated bodies", bodies) })
+	}
+	consumers.Wait()
 }
