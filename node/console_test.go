@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/node/console"
 	"peregrine/perf"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -237,7 +238,7 @@ func TestConsoleExplainsThatTheBrokerIsStarting(t *testing.T) {
 	s := &Node{cfg: &config.Config{}}
 	s.state.Store(&perf.Readiness{Reason: "recovering the CommitLog"})
 	w := httptest.NewRecorder()
-	s.endpoints().console.Topics(w, httptest.NewRequest(http.MethodGet, "/api/topics", nil))
+	s.endpoints().console.Listing(console.Topics)(w, httptest.NewRequest(http.MethodGet, "/api/topics", nil))
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "the broker is recovering the CommitLog") {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}

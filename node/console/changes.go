@@ -247,7 +247,7 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 		c.respond(w, r, nil, err)
 		return
 	}
-	c.serve(w, r, c.changing, func(r *request) (any, error) {
+	c.serve(w, r, c.changing, func(r *Request) (any, error) {
 		action := actions[r.PathValue("action")]
 		if action == nil {
 			return nil, notFound("there is no action %.40q", r.PathValue("action"))
@@ -291,7 +291,7 @@ func readChange(w http.ResponseWriter, r *http.Request) (ch change, _ error) {
 
 // audit adds to the lines of the brokers, which record no sends, and nothing without access
 // control.
-func (c *Console) audit(r *request, subjects []string, err error) {
+func (c *Console) audit(r *Request, subjects []string, err error) {
 	result := "done"
 	if err != nil {
 		result = fmt.Sprintf("%.400v", err)

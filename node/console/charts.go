@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -28,22 +27,20 @@ var trendView = view[series]{"trend", func(l *local) part[series] {
 
 // Trend serves the lag and the rates of the last hour: of a group, of a topic and its groups, or of
 // all that the user may see.
-func (c *Console) Trend(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		parts := trendView.gather(r)
-		for _, p := range parts {
-			if p.LacksRoom {
-				r.note("%s lacks the memory to record all of this chart", p.Broker)
-			}
-			if len(p.Points) == 0 && len(parts) > 1 {
-				r.note("%s is missing: it has just started, or its HTTP port is off", p.Broker)
-			}
+func Trend(r *Request) (any, error) {
+	parts := trendView.gather(r)
+	for _, p := range parts {
+		if p.LacksRoom {
+			r.note("%s lacks the memory to record all of this chart", p.Broker)
 		}
-		return struct {
-			Points []point  `json:"points"`
-			Notes  []string `json:"notes,omitempty"`
-		}{addUp(parts), r.notes}, nil
-	})
+		if len(p.Points) == 0 && len(parts) > 1 {
+			r.note("%s is missing: it has just started, or its HTTP port is off", p.Broker)
+		}
+	}
+	return struct {
+		Points []point  `json:"points"`
+		Notes  []string `json:"notes,omitempty"`
+	}{addUp(parts), r.notes}, nil
 }
 
 // addUp returns the sums for the times that all brokers have, apart from those that have none. A

@@ -91,7 +91,7 @@ func (c *Console) View(b *broker.Broker, h wire.ConsoleViewRequestHeader, caller
 }
 
 // of returns the part of one node. It is safe for concurrent use.
-func (v view[T]) of(r *request, node admin.Node) (p part[T], err error) {
+func (v view[T]) of(r *Request, node admin.Node) (p part[T], err error) {
 	if node.Addr == r.self.Addr {
 		err = r.console.withBroker(func(b *broker.Broker) { p = v.compute(r.console.local(b, r.query, r.rights)) })
 		return p, err
@@ -101,7 +101,7 @@ func (v view[T]) of(r *request, node admin.Node) (p part[T], err error) {
 }
 
 // gather returns the items of all masters, by broker name. One that fails leaves a note.
-func (v view[T]) gather(r *request) (all []T) {
+func (v view[T]) gather(r *Request) (all []T) {
 	if err := r.requireOwn(); err != nil {
 		r.err = cmp.Or(r.err, err)
 		return nil
@@ -151,7 +151,7 @@ func eachOf[T any](nodes []T, f func(int, T)) {
 
 // nodes returns the replicas of the cluster by broker name, each master first. This node is among
 // them even if it is not registered.
-func (r *request) nodes() []admin.Node {
+func (r *Request) nodes() []admin.Node {
 	nodes, err := r.session.Nodes(r.Context())
 	if err != nil {
 		r.note("other brokers are missing: %v", err)
@@ -168,7 +168,7 @@ func (r *request) nodes() []admin.Node {
 }
 
 // selects applies the parameter broker.
-func (r *request) selects(broker string) bool { return cmp.Or(r.query.Get("broker"), broker) == broker }
+func (r *Request) selects(broker string) bool { return cmp.Or(r.query.Get("broker"), broker) == broker }
 
 // combine sorts items, and adds up those that are equal. It overwrites items.
 func combine[T any](items []T, compare func(a, b T) int, add func(sum *T, item T)) []T {

@@ -157,8 +157,24 @@ func statusOf(err error) int {
 	return http.StatusUnprocessableEntity
 }
 
+// A Query computes the response to a request of the API. The response is sent as JSON.
+type Query func(*Request) (any, error)
+
+// Listing returns the handler of a query that reads the tables of the brokers.
+func (c *Console) Listing(q Query) http.HandlerFunc { return c.handler(&c.listing, q) }
+
+// Surveying returns the handler of a query that asks the controllers and name servers.
+func (c *Console) Surveying(q Query) http.HandlerFunc { return c.handler(&c.surveying, q) }
+
+// Searching returns the handler of a query that may take longer, such as a search for messages.
+func (c *Console) Searching(q Query) http.HandlerFunc { return c.handler(&c.searching, q) }
+
+func (c *Console) handler(by *workers, q Query) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) { c.serve(w, r, *by, q) }
+}
+
 // serve responds with the result of compute as JSON.
-func (c *Console) serve(w http.ResponseWriter, r *http.Request, by workers, compute func(*request) (any, error)) {
+func (c *Console) serve(w http.ResponseWriter, r *http.Request, by workers, compute Query) {
 	// Clear the write deadline while the result is computed. respond sets a new deadline.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
 	ctx, cancel := context.WithTimeout(r.Context(), requestTimeMax)
@@ -188,13 +204,13 @@ func (c *Console) respond(w http.ResponseWriter, r *http.Request, body []byte, e
 }
 
 // encode returns the result of compute as JSON.
-func (c *Console) encode(r *http.Request, by workers, compute func(*request) (any, error)) ([]byte, error) {
+func (c *Console) encode(r *http.Request, by workers, compute Query) ([]byte, error) {
 	release := by.admission.Acquire(perf.Account(r), r.Context().Done())
 	if release == nil {
 		return nil, failure{http.StatusServiceUnavailable, "the console is busy; try again"}
 	}
 	defer release()
-	req := &request{Request: r, console: c, query: r.URL.Query()}
+	req := &Request{Request: r, console: c, query: r.URL.Query()}
 	var denial error
 	err := c.withBroker(func(b *broker.Broker) { denial = req.open(b, by.timeout) })
 	if err = cmp.Or(err, denial); err != nil {

@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"net/http"
 
 	"peregrine/admin"
 	"peregrine/internal/diagnosis"
@@ -69,49 +68,45 @@ var diagnosisView = view[report]{"diagnosis", func(l *local) (p part[report]) {
 
 // Diagnosis serves why a group does not keep up. Unlike the command, it does without the brokers
 // that do not respond, and names them.
-func (c *Console) Diagnosis(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		parts, err := pageOfOne(r, "group", diagnosisView)
-		if err != nil {
-			return nil, err
-		}
-		var reports []diagnosis.Report
-		for _, part := range parts.Items {
-			reports = append(reports, part.plain())
-		}
-		merged := diagnosis.Merge(reports)
-		summary := ""
-		// Give the summary of a healthy group only if all brokers have responded. A missing broker
-		// may have the problem.
-		if len(merged.Findings) == 0 && len(parts.Notes) == 0 {
-			summary = merged.Summary()
-		}
-		return struct {
-			report
-			Summary string   `json:"summary"`
-			Notes   []string `json:"notes,omitempty"`
-		}{reportOf(merged), summary, parts.Notes}, nil
-	})
+func Diagnosis(r *Request) (any, error) {
+	parts, err := pageOfOne(r, "group", diagnosisView)
+	if err != nil {
+		return nil, err
+	}
+	var reports []diagnosis.Report
+	for _, part := range parts.Items {
+		reports = append(reports, part.plain())
+	}
+	merged := diagnosis.Merge(reports)
+	summary := ""
+	// Give the summary of a healthy group only if all brokers have responded. A missing broker
+	// may have the problem.
+	if len(merged.Findings) == 0 && len(parts.Notes) == 0 {
+		summary = merged.Summary()
+	}
+	return struct {
+		report
+		Summary string   `json:"summary"`
+		Notes   []string `json:"notes,omitempty"`
+	}{reportOf(merged), summary, parts.Notes}, nil
 }
 
 // Stack serves the thread stacks of a member of a group.
-func (c *Console) Stack(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.searching, func(r *request) (any, error) {
-		if err := r.require("group", "member"); err != nil {
-			return nil, err
-		}
-		group := r.query.Get("group")
-		if err := admin.CheckName("group", group); err != nil {
-			return nil, err
-		}
-		brokers, err := r.session.Brokers(r.Context())
-		if err != nil {
-			return nil, err
-		}
-		stack, err := r.session.MemberStack(r.Context(), brokers, group, r.query.Get("member"))
-		return struct {
-			Stack     string `json:"stack"`
-			Truncated bool   `json:"truncated"`
-		}{stack[:min(len(stack), stackBytesMax)], len(stack) > stackBytesMax}, err
-	})
+func Stack(r *Request) (any, error) {
+	if err := r.require("group", "member"); err != nil {
+		return nil, err
+	}
+	group := r.query.Get("group")
+	if err := admin.CheckName("group", group); err != nil {
+		return nil, err
+	}
+	brokers, err := r.session.Brokers(r.Context())
+	if err != nil {
+		return nil, err
+	}
+	stack, err := r.session.MemberStack(r.Context(), brokers, group, r.query.Get("member"))
+	return struct {
+		Stack     string `json:"stack"`
+		Truncated bool   `json:"truncated"`
+	}{stack[:min(len(stack), stackBytesMax)], len(stack) > stackBytesMax}, err
 }

@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"net/http"
 	"slices"
 	"strconv"
 	"strings"
@@ -79,15 +78,13 @@ func (t *topic) add(other topic) {
 }
 
 // Topics lists the topics. System and retry topics need system=true.
-func (c *Console) Topics(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		all := combine(topicsView.gather(r), func(a, b topic) int { return cmp.Compare(a.Name, b.Name) }, (*topic).add)
-		return pageOf(r, all, map[string]func(topic) int64{
-			"retained":   func(t topic) int64 { return t.Retained },
-			"messagesIn": func(t topic) int64 { return t.MessagesIn },
-			"recentIn":   func(t topic) int64 { return t.RecentIn },
-		}), nil
-	})
+func Topics(r *Request) (any, error) {
+	all := combine(topicsView.gather(r), func(a, b topic) int { return cmp.Compare(a.Name, b.Name) }, (*topic).add)
+	return pageOf(r, all, map[string]func(topic) int64{
+		"retained":   func(t topic) int64 { return t.Retained },
+		"messagesIn": func(t topic) int64 { return t.MessagesIn },
+		"recentIn":   func(t topic) int64 { return t.RecentIn },
+	}), nil
 }
 
 type settings struct {
@@ -117,12 +114,12 @@ var settingsView = view[settings]{"settings", func(l *local) (p part[settings]) 
 }}
 
 // Settings lists the settings of a topic on each broker.
-func (c *Console) Settings(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOfOne(r, "topic", settingsView) })
+func Settings(r *Request) (any, error) {
+	return pageOfOne(r, "topic", settingsView)
 }
 
 // pageOfOne is for a view of the one topic or group that the parameter kind names.
-func pageOfOne[T any](r *request, kind string, v view[T]) (*page[T], error) {
+func pageOfOne[T any](r *Request, kind string, v view[T]) (*page[T], error) {
 	if err := r.require(kind); err != nil {
 		return nil, err
 	}
@@ -151,8 +148,8 @@ var queuesView = view[queue]{"queues", func(l *local) (p part[queue]) {
 }}
 
 // Queues lists the queues of a topic.
-func (c *Console) Queues(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOfOne(r, "topic", queuesView) })
+func Queues(r *Request) (any, error) {
+	return pageOfOne(r, "topic", queuesView)
 }
 
 // consumption is the state of a group, or of one of its subscriptions.
@@ -278,26 +275,24 @@ func (g *group) add(other group) {
 }
 
 // Groups lists the subscription groups. Predefined ones need system=true, unless they are in use.
-func (c *Console) Groups(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		all := combine(groupsView.gather(r), func(a, b group) int { return cmp.Compare(a.Name, b.Name) }, (*group).add)
-		var lag int64
-		for i, g := range all {
-			lag += g.Lag
-			slices.Sort(g.TopicNames)
-			all[i].Topics = len(slices.Compact(g.TopicNames))
-			all[i].TopicNames = nil
-		}
-		result := pageOf(r, all, map[string]func(group) int64{
-			"lag":         func(g group) int64 { return g.Lag },
-			"deadLetters": func(g group) int64 { return g.DeadLetters },
-			"urgency":     group.urgency,
-		})
-		return struct {
-			*page[group]
-			Lag int64 `json:"lag"` // of all pages
-		}{result, lag}, nil
+func Groups(r *Request) (any, error) {
+	all := combine(groupsView.gather(r), func(a, b group) int { return cmp.Compare(a.Name, b.Name) }, (*group).add)
+	var lag int64
+	for i, g := range all {
+		lag += g.Lag
+		slices.Sort(g.TopicNames)
+		all[i].Topics = len(slices.Compact(g.TopicNames))
+		all[i].TopicNames = nil
+	}
+	result := pageOf(r, all, map[string]func(group) int64{
+		"lag":         func(g group) int64 { return g.Lag },
+		"deadLetters": func(g group) int64 { return g.DeadLetters },
+		"urgency":     group.urgency,
 	})
+	return struct {
+		*page[group]
+		Lag int64 `json:"lag"` // of all pages
+	}{result, lag}, nil
 }
 
 type subscription struct {
@@ -342,11 +337,9 @@ func (s *subscription) add(other subscription) {
 }
 
 // Subscriptions lists the progress by group and topic.
-func (c *Console) Subscriptions(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		all := combine(subscriptionsView.gather(r), subscription.compare, (*subscription).add)
-		return pageOf(r, all, map[string]func(subscription) int64{"lag": func(s subscription) int64 { return s.Lag }}), nil
-	})
+func Subscriptions(r *Request) (any, error) {
+	all := combine(subscriptionsView.gather(r), subscription.compare, (*subscription).add)
+	return pageOf(r, all, map[string]func(subscription) int64{"lag": func(s subscription) int64 { return s.Lag }}), nil
 }
 
 type queueOffsets struct {
@@ -372,15 +365,13 @@ var offsetsView = view[queueOffsets]{"offsets", func(l *local) part[queueOffsets
 }}
 
 // Offsets lists a group's offsets by queue.
-func (c *Console) Offsets(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		if err := r.require("group"); err != nil {
-			return nil, err
-		}
-		all := offsetsView.gather(r)
-		slices.SortStableFunc(all, func(a, b queueOffsets) int { return cmp.Compare(a.Topic, b.Topic) })
-		return pageOf(r, all, map[string]func(queueOffsets) int64{"lag": func(q queueOffsets) int64 { return q.Lag }}), nil
-	})
+func Offsets(r *Request) (any, error) {
+	if err := r.require("group"); err != nil {
+		return nil, err
+	}
+	all := offsetsView.gather(r)
+	slices.SortStableFunc(all, func(a, b queueOffsets) int { return cmp.Compare(a.Topic, b.Topic) })
+	return pageOf(r, all, map[string]func(queueOffsets) int64{"lag": func(q queueOffsets) int64 { return q.Lag }}), nil
 }
 
 type connection struct {
@@ -425,15 +416,13 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 }}
 
 // Connections lists the clients of both protocols, or the members of a group.
-func (c *Console) Connections(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		all := connectionsView.gather(r)
-		if r.query.Get("group") != "" {
-			// List each member once, although a Remoting member connects to each replica of each
-			// broker name.
-			byID := func(a, b connection) int { return cmp.Compare(a.ClientID, b.ClientID) }
-			all = combine(all, byID, func(member *connection, other connection) { member.Idle = min(member.Idle, other.Idle) })
-		}
-		return pageOf(r, all, nil), nil
-	})
+func Connections(r *Request) (any, error) {
+	all := connectionsView.gather(r)
+	if r.query.Get("group") != "" {
+		// List each member once, although a Remoting member connects to each replica of each
+		// broker name.
+		byID := func(a, b connection) int { return cmp.Compare(a.ClientID, b.ClientID) }
+		all = combine(all, byID, func(member *connection, other connection) { member.Idle = min(member.Idle, other.Idle) })
+	}
+	return pageOf(r, all, nil), nil
 }

@@ -3,7 +3,6 @@ package console
 import (
 	"bytes"
 	"math"
-	"net/http"
 	"unicode/utf8"
 
 	"peregrine/admin"
@@ -41,16 +40,14 @@ type messages struct {
 }
 
 // Messages finds messages by id or key, or searches the queues of a topic.
-func (c *Console) Messages(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.searching, func(r *request) (any, error) {
-		found := &messages{Items: []storedMessage{}}
-		err := found.find(r)
-		found.Notes = r.sessionNotes()
-		return found, err
-	})
+func Messages(r *Request) (any, error) {
+	found := &messages{Items: []storedMessage{}}
+	err := found.find(r)
+	found.Notes = r.sessionNotes()
+	return found, err
 }
 
-func (m *messages) find(r *request) (err error) {
+func (m *messages) find(r *Request) (err error) {
 	get := r.query.Get
 	if get("id") == "" && get("topic") == "" {
 		return invalid("topic is required")
@@ -71,35 +68,31 @@ func (m *messages) find(r *request) (err error) {
 }
 
 // History lists what has become of a message in each group.
-func (c *Console) History(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.searching, func(r *request) (any, error) {
-		if err := r.require("topic", "storedOn", "queue", "queueOffset", "id"); err != nil {
-			return nil, err
-		}
-		if err := admin.CheckName("topic", r.query.Get("topic")); err != nil {
-			return nil, err
-		}
-		events, err := r.session.History(r.Context(), admin.MessagePlace{Topic: r.query.Get("topic"), Broker: r.query.Get("storedOn"),
-			Queue: int32(r.number("queue", 0, math.MaxInt32)), Offset: r.number("queueOffset", 0, math.MaxInt64), ID: r.query.Get("id")})
-		return pageOf(r, events, nil), err
-	})
+func History(r *Request) (any, error) {
+	if err := r.require("topic", "storedOn", "queue", "queueOffset", "id"); err != nil {
+		return nil, err
+	}
+	if err := admin.CheckName("topic", r.query.Get("topic")); err != nil {
+		return nil, err
+	}
+	events, err := r.session.History(r.Context(), admin.MessagePlace{Topic: r.query.Get("topic"), Broker: r.query.Get("storedOn"),
+		Queue: int32(r.number("queue", 0, math.MaxInt32)), Offset: r.number("queueOffset", 0, math.MaxInt64), ID: r.query.Get("id")})
+	return pageOf(r, events, nil), err
 }
 
 // Timers lists the timer messages that are due next.
-func (c *Console) Timers(w http.ResponseWriter, r *http.Request) {
-	c.pending(w, r, wire.RequestListTimers)
+func Timers(r *Request) (any, error) {
+	return r.pending(wire.RequestListTimers)
 }
 
 // Transactions lists the open transactions.
-func (c *Console) Transactions(w http.ResponseWriter, r *http.Request) {
-	c.pending(w, r, wire.RequestListTransactions)
+func Transactions(r *Request) (any, error) {
+	return r.pending(wire.RequestListTransactions)
 }
 
-func (c *Console) pending(w http.ResponseWriter, r *http.Request, code wire.RequestCode) {
-	c.serve(w, r, c.searching, func(r *request) (any, error) {
-		all, err := r.session.Pending(r.Context(), code, r.query.Get("topic"), itemsMax)
-		return pageOf(r, all, nil), err
-	})
+func (r *Request) pending(code wire.RequestCode) (any, error) {
+	all, err := r.session.Pending(r.Context(), code, r.query.Get("topic"), itemsMax)
+	return pageOf(r, all, nil), err
 }
 
 // add is an admin.Visitor.

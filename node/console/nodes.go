@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -54,39 +53,35 @@ type nodeList struct {
 
 // Cluster lists the replicas, controllers and name servers with their state, and the last
 // elections. Every open page asks for it, so it sends nothing to the brokers that are registered.
-func (c *Console) Cluster(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.surveying, func(r *request) (any, error) {
-		all := r.listNodes()
-		for _, s := range r.session.NameServerStates(r.Context()) {
-			all.NameServers = append(all.NameServers, serverOf(s.Addr, "up", s.Err))
-		}
-		slices.SortFunc(all.NameServers, func(a, b server) int { return cmp.Compare(a.Addr, b.Addr) })
-		all.Notes = r.notes
-		return all, nil
-	})
+func Cluster(r *Request) (any, error) {
+	all := r.listNodes()
+	for _, s := range r.session.NameServerStates(r.Context()) {
+		all.NameServers = append(all.NameServers, serverOf(s.Addr, "up", s.Err))
+	}
+	slices.SortFunc(all.NameServers, func(a, b server) int { return cmp.Compare(a.Addr, b.Addr) })
+	all.Notes = r.notes
+	return all, nil
 }
 
 // Brokers lists all masters and slaves, each with its overview unless it is down.
-func (c *Console) Brokers(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		all := r.listNodes().Replicas
-		eachOf(all, func(i int, node replica) {
-			// Do not ask a node that is down. It would not respond, or another node that now has
-			// its address would respond in its place.
-			if node.Down {
-				return
-			}
-			state, err := r.overviewOf(node.Node)
-			all[i].Overview = state
-			if err != nil {
-				all[i].Error = withoutFlags(err.Error())
-			}
-		})
-		return pageOf(r, all, nil), nil
+func Brokers(r *Request) (any, error) {
+	all := r.listNodes().Replicas
+	eachOf(all, func(i int, node replica) {
+		// Do not ask a node that is down. It would not respond, or another node that now has
+		// its address would respond in its place.
+		if node.Down {
+			return
+		}
+		state, err := r.overviewOf(node.Node)
+		all[i].Overview = state
+		if err != nil {
+			all[i].Error = withoutFlags(err.Error())
+		}
 	})
+	return pageOf(r, all, nil), nil
 }
 
-func (r *request) overviewOf(node admin.Node) (*overview, error) {
+func (r *Request) overviewOf(node admin.Node) (*overview, error) {
 	p, err := overviewView.of(r, node)
 	if err != nil {
 		return nil, err
@@ -106,7 +101,7 @@ func serverOf(addr, state string, err error) server {
 
 // listNodes adds to admin.View, which is about broker names, the single replicas that are down. The
 // controllers know theirs. For the other broker names, it relies on what this console has seen.
-func (r *request) listNodes() *nodeList {
+func (r *Request) listNodes() *nodeList {
 	all := &nodeList{Time: time.Now().UnixMilli(), Controllers: []server{}, NameServers: []server{}, Elections: []election{}}
 	cluster, err := r.console.o.DescribeCluster(r.Context())
 	if err != nil {
@@ -157,7 +152,7 @@ func (r *request) listNodes() *nodeList {
 
 // withDeparted adds a row without an address for each broker name that only a name server
 // remembers, because it went down before this console looked.
-func (r *request) withDeparted(all []replica) []replica {
+func (r *Request) withDeparted(all []replica) []replica {
 	listed := map[string]bool{}
 	for _, node := range all {
 		listed[node.Broker] = true

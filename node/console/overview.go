@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"math"
-	"net/http"
 	"slices"
 	"strconv"
 	"time"
@@ -105,39 +104,37 @@ func (l *local) identity() overview {
 }
 
 // Overview serves the identity, totals, log offsets and samples of this node or of another.
-func (c *Console) Overview(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		node := r.self
-		// Accept only a registered address, so that the parameter cannot make the console dial any
-		// other host.
-		if addr := r.query.Get("node"); addr != "" {
-			nodes := r.nodes()
-			at := slices.IndexFunc(nodes, func(n admin.Node) bool { return n.Addr == addr })
-			if at < 0 {
-				return nil, notFound("no node is registered at %.255q", addr)
-			}
-			node = nodes[at]
+func Overview(r *Request) (any, error) {
+	node := r.self
+	// Accept only a registered address, so that the parameter cannot make the console dial any
+	// other host.
+	if addr := r.query.Get("node"); addr != "" {
+		nodes := r.nodes()
+		at := slices.IndexFunc(nodes, func(n admin.Node) bool { return n.Addr == addr })
+		if at < 0 {
+			return nil, notFound("no node is registered at %.255q", addr)
 		}
-		readOnly := ""
-		if err := c.o.MayChange(r.Request); err != nil {
-			readOnly = err.Error()
-		}
-		state, err := r.overviewOf(node)
-		if err == nil && r.query.Get("node") == "" && r.query.Has("master") {
-			state = r.preferMaster(state)
-		}
-		return struct {
-			*overview
-			User     string `json:"user"`
-			ReadOnly string `json:"readOnly"` // why changes are refused, or ""
-			Tenant   bool   `json:"tenant"`   // the user sees only its own topics and groups
-		}{state, r.user, readOnly, !r.rights.cluster}, err
-	})
+		node = nodes[at]
+	}
+	readOnly := ""
+	if err := r.console.o.MayChange(r.Request); err != nil {
+		readOnly = err.Error()
+	}
+	state, err := r.overviewOf(node)
+	if err == nil && r.query.Get("node") == "" && r.query.Has("master") {
+		state = r.preferMaster(state)
+	}
+	return struct {
+		*overview
+		User     string `json:"user"`
+		ReadOnly string `json:"readOnly"` // why changes are refused, or ""
+		Tenant   bool   `json:"tenant"`   // the user sees only its own topics and groups
+	}{state, r.user, readOnly, !r.rights.cluster}, err
 }
 
 // preferMaster replaces the overview of a slave, which counts no messages, by that of its master.
 // A slave that is not ready keeps its overview, so that the page shows its problem.
-func (r *request) preferMaster(own *overview) *overview {
+func (r *Request) preferMaster(own *overview) *overview {
 	if own.Replication.Master || !own.State.Ready || !r.rights.cluster {
 		return own
 	}

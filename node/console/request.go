@@ -24,8 +24,8 @@ import (
 	"peregrine/wire"
 )
 
-// request is one API request.
-type request struct {
+// Request is one API request.
+type Request struct {
 	*http.Request
 	console *Console
 	query   url.Values
@@ -40,7 +40,7 @@ type request struct {
 }
 
 // open prepares the session. Its connections and the password last only as long as the request.
-func (r *request) open(b *broker.Broker, timeout time.Duration) (err error) {
+func (r *Request) open(b *broker.Broker, timeout time.Duration) (err error) {
 	r.rights, err = authenticate(b.Access(), r.Request)
 	if err != nil {
 		return err
@@ -77,12 +77,12 @@ func (r *request) open(b *broker.Broker, timeout time.Duration) (err error) {
 }
 
 // note says what a list lacks.
-func (r *request) note(format string, args ...any) {
+func (r *Request) note(format string, args ...any) {
 	r.notes = append(r.notes, withoutFlags(fmt.Sprintf(format, args...)))
 }
 
 // sessionNotes returns the warnings of the session, with control characters escaped.
-func (r *request) sessionNotes() []string {
+func (r *Request) sessionNotes() []string {
 	notes := r.session.Notes()
 	for i, note := range notes {
 		notes[i] = withoutFlags(output.Printable(note))
@@ -97,7 +97,7 @@ var flagAdvice = regexp.MustCompile(`(; |, or )([^;]* )?(--[a-z]|-n )[^;]*`)
 func withoutFlags(text string) string { return flagAdvice.ReplaceAllString(text, "") }
 
 // require fails unless the request has the parameters.
-func (r *request) require(names ...string) error {
+func (r *Request) require(names ...string) error {
 	for _, name := range names {
 		if r.query.Get(name) == "" {
 			return invalid("%s is required", name)
@@ -121,7 +121,7 @@ func (c *Console) local(b *broker.Broker, query url.Values, user rights) *local 
 }
 
 // number returns a parameter from 0 to most, or otherwise if it is absent or invalid.
-func (r *request) number(name string, otherwise, most int64) int64 {
+func (r *Request) number(name string, otherwise, most int64) int64 {
 	text := r.query.Get(name)
 	if text == "" {
 		return otherwise
@@ -156,7 +156,7 @@ type page[T any] struct {
 
 // pageOf applies the parameters sort, offset and limit. sort names one of keys and orders by it,
 // largest first. Without it, all keeps its order.
-func pageOf[T any](r *request, all []T, keys map[string]func(T) int64) *page[T] {
+func pageOf[T any](r *Request, all []T, keys map[string]func(T) int64) *page[T] {
 	if name := r.query.Get("sort"); keys[name] != nil {
 		key := keys[name]
 		slices.SortStableFunc(all, func(a, b T) int { return cmp.Compare(key(b), key(a)) })

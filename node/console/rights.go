@@ -42,7 +42,7 @@ func (r rights) group(name string) bool { return r.cluster || r.call.MayGetGroup
 
 // requireOwn fails if the parameter topic or group names one that the user may not see. The answer
 // is the same whether or not that exists.
-func (r *request) requireOwn() error {
+func (r *Request) requireOwn() error {
 	denied := ""
 	if name := r.query.Get("topic"); name != "" && !r.rights.topic(name) {
 		denied = "topic " + name

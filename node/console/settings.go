@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/http"
 	"strconv"
 	"strings"
 
@@ -33,8 +32,8 @@ var groupSettingsView = view[groupSettings]{"group-settings", func(l *local) (p 
 }}
 
 // GroupSettings lists the settings of a group on each broker.
-func (c *Console) GroupSettings(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) { return pageOfOne(r, "group", groupSettingsView) })
+func GroupSettings(r *Request) (any, error) {
+	return pageOfOne(r, "group", groupSettingsView)
 }
 
 type liteTopic struct {
@@ -65,13 +64,11 @@ var liteTopicsView = view[liteTopic]{"lite-topics", func(l *local) (p part[liteT
 }}
 
 // LiteTopics lists the lite topics of a parent on each broker.
-func (c *Console) LiteTopics(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.listing, func(r *request) (any, error) {
-		if err := r.require("topic"); err != nil {
-			return nil, err
-		}
-		return pageOf(r, liteTopicsView.gather(r), nil), nil
-	})
+func LiteTopics(r *Request) (any, error) {
+	if err := r.require("topic"); err != nil {
+		return nil, err
+	}
+	return pageOf(r, liteTopicsView.gather(r), nil), nil
 }
 
 // lines returns those of a text field that are not empty.

@@ -3,7 +3,6 @@ package console
 import (
 	"cmp"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -26,16 +25,14 @@ func (u user) compare(other user) int {
 }
 
 // Users lists the users with their policies. One that differs between brokers has several items.
-func (c *Console) Users(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.searching, func(r *request) (any, error) {
-		all, err := askMasters(r, r.usersOn)
-		all = slices.DeleteFunc(all, func(u user) bool { return !contains(u.Name, r.query.Get("q")) })
-		all = combine(all, user.compare, func(sum *user, u user) { sum.Brokers = append(sum.Brokers, u.Brokers...) })
-		return pageOf(r, all, nil), err
-	})
+func Users(r *Request) (any, error) {
+	all, err := askMasters(r, r.usersOn)
+	all = slices.DeleteFunc(all, func(u user) bool { return !contains(u.Name, r.query.Get("q")) })
+	all = combine(all, user.compare, func(sum *user, u user) { sum.Brokers = append(sum.Brokers, u.Brokers...) })
+	return pageOf(r, all, nil), err
 }
 
-func (r *request) usersOn(b admin.Server) (all []user, _ error) {
+func (r *Request) usersOn(b admin.Server) (all []user, _ error) {
 	users, err := r.session.Users(r.Context(), b, nil)
 	// This broker runs without ACL 2.0, and so has no users to list.
 	if admin.IsUnsupported(err) {
@@ -75,12 +72,10 @@ type quota struct {
 }
 
 // Quotas lists the quotas. One that differs between brokers has several items.
-func (c *Console) Quotas(w http.ResponseWriter, r *http.Request) {
-	c.serve(w, r, c.searching, func(r *request) (any, error) {
-		all, err := askMasters(r, r.quotasOn)
-		all = combine(all, quota.compare, func(sum *quota, q quota) { sum.Brokers = append(sum.Brokers, q.Brokers...) })
-		return pageOf(r, all, nil), err
-	})
+func Quotas(r *Request) (any, error) {
+	all, err := askMasters(r, r.quotasOn)
+	all = combine(all, quota.compare, func(sum *quota, q quota) { sum.Brokers = append(sum.Brokers, q.Brokers...) })
+	return pageOf(r, all, nil), err
 }
 
 func (q quota) compare(other quota) int {
@@ -89,7 +84,7 @@ func (q quota) compare(other quota) int {
 		cmp.Compare(q.ConsumeMessages, other.ConsumeMessages), cmp.Compare(q.ConsumeBytes, other.ConsumeBytes))
 }
 
-func (r *request) quotasOn(b admin.Server) (all []quota, _ error) {
+func (r *Request) quotasOn(b admin.Server) (all []quota, _ error) {
 	var list wire.QuotaList
 	err := r.session.Get(r.Context(), b, wire.RequestListQuotas, nil, &list)
 	for _, q := range list.Quotas {
@@ -99,7 +94,7 @@ func (r *request) quotasOn(b admin.Server) (all []quota, _ error) {
 }
 
 // askMasters is view.gather for a list that an admin request returns.
-func askMasters[T any](r *request, ask func(admin.Server) ([]T, error)) ([]T, error) {
+func askMasters[T any](r *Request, ask func(admin.Server) ([]T, error)) ([]T, error) {
 	masters, err := r.session.Brokers(r.Context())
 	if err != nil {
 		return nil, err
