@@ -25,7 +25,7 @@ func (r *round) producersOf(h *half) (producers []clients.Client, ok bool) {
 	if producers, known := r.asked[key]; known {
 		return producers, true
 	}
-	producers, _ = r.producers.Producers(string(group))
+	producers, _ = r.o.Producers.Producers(string(group))
 
 	// Any client can join a producer group, but a check contains the message. So it goes only to
 	// those that may publish to the topic.
@@ -90,7 +90,7 @@ func (r *round) sendCheck(h *half, copied *message.Record) (counts bool) {
 	producers, ok := r.producersOf(h)
 	if !ok {
 		r.stats.uncheckable.Add(1)
-		r.logger.Warn("cannot check a half message without real topic or producer group", "offset", copied.QueueOffset)
+		r.o.Logger.Warn("cannot check a half message without real topic or producer group", "offset", copied.QueueOffset)
 		// Count the check although none was sent. This message can never be checked, so it should
 		// reach transactionCheckMax and be discarded.
 		return true
@@ -104,7 +104,7 @@ func (r *round) sendCheck(h *half, copied *message.Record) (counts bool) {
 	// never answers from getting all checks of a transaction.
 	topic, id, _ := h.destination()
 	header, record := r.checkRequest(h, copied, topic, id)
-	first := r.store.IntN(len(producers))
+	first := r.o.Store.IntN(len(producers))
 	for i := range min(len(producers), checkAttemptsMax) {
 		// A right may have been revoked since the round listed the producers.
 		p := &producers[(first+i)%len(producers)]

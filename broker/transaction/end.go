@@ -43,11 +43,11 @@ func (s *Service) end(h *wire.EndTransactionRequestHeader, commit bool) (wire.Re
 	// The client chooses the offset. Apache RocketMQ accepts any record there; here it must be a
 	// half message.
 	var m half
-	_, err := s.store.ReadMessage(message.PhyOffset(h.CommitLogOffset), &m.View, s.caughtUp)
+	_, err := s.o.Store.ReadMessage(message.PhyOffset(h.CommitLogOffset), &m.View, s.o.CaughtUp)
 	if err != nil || string(m.Topic) != string(halfTopic) {
 		// A wrong or expired offset is the client's problem, and is not logged.
 		if err != nil && !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
-			s.logger.Error("reading a half message failed", "position", h.CommitLogOffset, "err", err)
+			s.o.Logger.Error("reading a half message failed", "position", h.CommitLogOffset, "err", err)
 		}
 		return notFound, nil
 	}
@@ -96,7 +96,7 @@ func (s *Service) wasCommitted(m *half) bool {
 // topic, whether or not its transaction is open. It reads the key index, so it misses one that is
 // not indexed yet. The errors are those of Store.Query.
 func (s *Service) FindHalf(topic, group, id string) (newest Open, ok bool, _ error) {
-	found, err := s.store.Query(store.IndexQuery{Topic: message.HalfTopic, Key: id, Kind: store.IndexUnique, End: math.MaxInt64,
+	found, err := s.o.Store.Query(store.IndexQuery{Topic: message.HalfTopic, Key: id, Kind: store.IndexUnique, End: math.MaxInt64,
 		Max: sameKeyMax, BytesMax: findBytesMax})
 	if err != nil || found == nil {
 		return newest, false, err
@@ -118,7 +118,7 @@ const remarkNotOpen = "ignored: the half message is no longer open"
 // may have been a rollback or a discard, so only the committed message justifies a success. It
 // holds no lock, because it reads the index.
 func (s *Service) repeatedCommit(m *half) (wire.Reply, error) {
-	found, err := s.store.Query(store.IndexQuery{Topic: string(m.props.Get(message.PropertyRealTopic)),
+	found, err := s.o.Store.Query(store.IndexQuery{Topic: string(m.props.Get(message.PropertyRealTopic)),
 		Key: string(m.props.Get(message.PropertyUniqKey)), Kind: store.IndexUnique, End: math.MaxInt64,
 		Max: sameKeyMax, BytesMax: sameKeyMax * int(m.Size)})
 	if err != nil {
@@ -163,7 +163,7 @@ func (s *Service) decide(m *half, commit, fromCheck bool) wire.Reply {
 	// Both locks are held until the decision is stored. HoldDeletions keeps the topic from being
 	// deleted after decideLocked has checked it. ledger.mu makes a concurrent decision, or a round
 	// that wants to copy the half message, wait and then find the transaction ended.
-	defer s.store.HoldDeletions()()
+	defer s.o.Store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	return s.decideLocked(m, id, commit, fromCheck, s.appendCommitted)
@@ -202,7 +202,7 @@ func (s *Service) decideLocked(m *half, id identity, commit, fromCheck bool, app
 	if commit {
 		// The message comes before the op entry. If the append fails, or a crash loses it, the
 		// transaction stays open and is checked.
-		before := s.store.Wrote()
+		before := s.o.Store.Wrote()
 		if rejection := s.commit(m, appendRecord); rejection != nil {
 			return rejection.Reply()
 		}
@@ -227,7 +227,7 @@ func (s *Service) decideLocked(m *half, id identity, commit, fromCheck bool, app
 // one-way request, which the application's next attempt can overtake, and the response to a check
 // can cross that attempt too. Such a rollback would make the broker ignore the commit that follows.
 func (s *Service) mayRollBack(m *half, fromCheck bool) bool {
-	if s.duplicates == nil {
+	if s.o.Duplicates == nil {
 		return true
 	}
 	immunity := s.settings.Load().TimeOut
@@ -237,7 +237,7 @@ func (s *Service) mayRollBack(m *half, fromCheck bool) bool {
 	if !fromCheck && m.props.Get(message.PropertyBornTimestamp) != nil {
 		immunity = 0
 	}
-	return s.duplicates.RollBack(new(m.View.Record()), immunity)
+	return s.o.Duplicates.RollBack(new(m.View.Record()), immunity)
 }
 
 // recordRollback responds to a rollback that is in effect. Recover finds a commit by its message,
@@ -279,8 +279,8 @@ func (s *Service) countEnd(m *half, topic []byte, commit bool) {
 	} else {
 		s.stats.rollbacks.Add(1)
 	}
-	if s.ended != nil {
-		s.ended(topic, commit, max(0, s.now()-m.StoreTimestamp))
+	if s.o.Ended != nil {
+		s.o.Ended(topic, commit, max(0, s.o.Now()-m.StoreTimestamp))
 	}
 }
 
@@ -307,7 +307,7 @@ func (s *Service) settle(id identity, closed []message.QueueOffset, commit bool)
 	if _, discarded := s.ledger.discarded.get(id); discarded {
 		s.ledger.discarded.put(id, true)
 		if err := s.recordDecided(id, commit); err != nil {
-			s.logger.Error("recording the end of a discarded transaction failed", "offset", closed[0], "err", err)
+			s.o.Logger.Error("recording the end of a discarded transaction failed", "offset", closed[0], "err", err)
 		}
 	}
 	for _, at := range closed {
@@ -319,7 +319,7 @@ func (s *Service) settle(id identity, closed []message.QueueOffset, commit bool)
 // first. That is rare enough to wait for the disk under ledger.mu.
 func (s *Service) recordDecided(id identity, commit bool) error {
 	if commit {
-		if err := s.syncLog(); err != nil {
+		if err := s.o.SyncLog(); err != nil {
 			return err
 		}
 	}
@@ -343,10 +343,10 @@ func (s *Service) endedBefore(m *half, id identity, commit bool) wire.Reply {
 	// The present decision may well be the same, so a rollback succeeds. For a commit, the caller
 	// goes on to repeatedCommit.
 	if !known {
-		s.logger.Warn("ignoring a repeated or conflicting decision of an ended transaction", attrs...)
+		s.o.Logger.Warn("ignoring a repeated or conflicting decision of an ended transaction", attrs...)
 		return wire.Reply{Remark: remarkNotOpen}
 	}
-	s.logger.Warn("ignoring a conflicting decision of an ended transaction", append(attrs, "first", decisionName(first),
+	s.o.Logger.Warn("ignoring a conflicting decision of an ended transaction", append(attrs, "first", decisionName(first),
 		"hint", "the producer must answer checks with UNKNOW while its local transaction runs")...)
 	return wire.Reply{Code: wire.ResponseIllegalOperation, Remark: "the transaction has already ended with a " + decisionName(first)}
 }
@@ -372,8 +372,8 @@ func (s *Service) commit(m *half, appendRecord appender) *wire.Error {
 	}
 
 	// The message goes to the queue that its producer chose, even if the topic has shrunk since.
-	if n := s.readQueues(record.Topic); int32(record.QueueID) >= n {
-		s.logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
+	if n := s.o.ReadQueues(record.Topic); int32(record.QueueID) >= n {
+		s.o.Logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
 			"queue", record.QueueID, "readQueueNums", n, "hint", "raise readQueueNums until the queue is consumed")
 	}
 	return appendRecord(record)
@@ -382,7 +382,7 @@ func (s *Service) commit(m *half, appendRecord appender) *wire.Error {
 // append stores one record without waiting for the flush.
 func (s *Service) append(m *store.Message) *wire.Error {
 	m.Settles = true
-	return rejectionOf(s.log.Send(m, false))
+	return rejectionOf(s.o.Log.Send(m, false))
 }
 
 // rejectionOf converts the error of an append, which may be nil, for the client.
@@ -406,7 +406,7 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 	}
 
 	var m half
-	if _, err := s.store.ReadMessage(at, &m.View, s.caughtUp); err != nil {
+	if _, err := s.o.Store.ReadMessage(at, &m.View, s.o.CaughtUp); err != nil {
 		return wire.NewError(wire.ResponseSystemError, resumeFailed+": "+err.Error())
 	}
 	if string(m.Topic) != string(discardTopic) {
@@ -422,7 +422,7 @@ func (s *Service) Resume(offsetID string) *wire.Error {
 	id := m.identity()
 
 	// As in decide, the checks must still hold when the half message is appended.
-	defer s.store.HoldDeletions()()
+	defer s.o.Store.HoldDeletions()()
 	s.ledger.mu.Lock()
 	defer s.ledger.mu.Unlock()
 	if decided, _ := s.ledger.discarded.get(id); decided {

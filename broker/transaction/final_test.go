@@ -23,7 +23,7 @@ func (b *fixture) rounds(n int) []check {
 func TestConflictingDecisionIsLogged(t *testing.T) {
 	b := newFixture(t, defaults())
 	var log strings.Builder
-	b.logger = slog.New(slog.NewTextHandler(&log, nil))
+	b.o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	at := b.half("p", "x")
 	b.mustEnd(b.rounds(1)[0].location(), rollback)
 	b.rounds(3)
@@ -147,7 +147,7 @@ func TestTopicDeletionWaitsForTheCopyOfACheck(t *testing.T) {
 func TestCommitToAnUnreadQueueIsLogged(t *testing.T) {
 	b := newFixture(t, defaults())
 	var log strings.Builder
-	b.logger, b.readQueues = slog.New(slog.NewTextHandler(&log, nil)), func([]byte) int32 { return 1 }
+	b.o.Logger, b.o.ReadQueues = slog.New(slog.NewTextHandler(&log, nil)), func([]byte) int32 { return 1 }
 	if b.mustEnd(b.half("p", "x"), commit); !strings.Contains(log.String(), "topic=T queue=1") {
 		t.Errorf("log: %s", &log)
 	}

@@ -16,7 +16,7 @@ func (s *Service) List(count int, match func(topic []byte) bool) (list wire.Pend
 	if s.recovering.Load() {
 		return list, errors.New(remarkRecovering)
 	}
-	halves := s.store.LookupQueue(halfTopic, 0)
+	halves := s.o.Store.LookupQueue(halfTopic, 0)
 	if halves == nil {
 		return list, nil
 	}

@@ -147,7 +147,7 @@ func (s *Service) endsTooLate(h *half) bool {
 
 // storeTime returns that of h on this machine's clock, also if another master has stored it.
 func (s *Service) storeTime(h *half) message.Millis {
-	return h.StoreTimestamp - s.store.Clocks().Ahead(h.PhyOffset)
+	return h.StoreTimestamp - s.o.Store.Clocks().Ahead(h.PhyOffset)
 }
 
 // age returns the time since the transaction's first half message was stored. The born time is not
@@ -158,7 +158,7 @@ func (s *Service) age(h *half) (age message.Millis, known bool) {
 	// make the transaction young again each time it is copied.
 	stored := s.storeTime(h)
 	if n, ok := parseNumber(h.props.Get(message.PropertyTranPreparedQueueOffset)); ok {
-		q, first := s.store.LookupQueue(halfTopic, 0), message.QueueOffset(n)
+		q, first := s.o.Store.LookupQueue(halfTopic, 0), message.QueueOffset(n)
 		if q == nil || first < q.First() || first > h.QueueOffset {
 			return 0, false
 		}
@@ -166,7 +166,7 @@ func (s *Service) age(h *half) (age message.Millis, known bool) {
 			return 0, false
 		}
 		if u, err := q.LogUnitAt(first); err == nil {
-			stored -= s.store.Clocks().Ahead(u.Phy)
+			stored -= s.o.Store.Clocks().Ahead(u.Phy)
 		}
 	} else if _, checked := h.checkTimes(); checked {
 		return 0, false
@@ -175,13 +175,13 @@ func (s *Service) age(h *half) (age message.Millis, known bool) {
 	// Report the age as unknown if the store time is in the future, as after the clock was set
 	// back. Otherwise the message would count as too young, and every round would stop at it until
 	// the clock has caught up.
-	age = s.now() - stored
+	age = s.o.Now() - stored
 	return max(age, 0), age >= -clockSlack
 }
 
 // topicDeleted reports whether the real topic was deleted after h was stored.
 func (s *Service) topicDeleted(h *half) bool {
-	return s.store.TopicDeletedAfter(wire.Borrow(h.props.Get(message.PropertyRealTopic)), h.PhyOffset)
+	return s.o.Store.TopicDeletedAfter(wire.Borrow(h.props.Get(message.PropertyRealTopic)), h.PhyOffset)
 }
 
 // inMillis converts seconds to milliseconds, saturating on overflow.

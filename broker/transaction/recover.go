@@ -15,7 +15,7 @@ import (
 // If an open transaction may be in the tier, it leaves that to the checker, because a broker must
 // start while its tier is down. No transaction can end until then; see Fetch.
 func (s *Service) Recover() {
-	halves := s.store.LookupQueue(halfTopic, 0)
+	halves := s.o.Store.LookupQueue(halfTopic, 0)
 	if halves == nil {
 		return
 	}
@@ -29,16 +29,16 @@ func (s *Service) Recover() {
 func (s *Service) finishRecovery(ctx context.Context) bool {
 	backoff := loop.Backoff{Min: retryPause, Max: tierPauseMax}
 	for s.recovering.Load() {
-		err := s.rebuild(s.store.Queue(string(halfTopic), 0))
+		err := s.rebuild(s.o.Store.Queue(string(halfTopic), 0))
 		if ctx.Err() != nil {
 			return false
 		}
 		if err == nil {
-			s.recovered()
+			s.o.Recovered()
 			s.recovering.Store(false)
 			break
 		}
-		s.logger.Warn("transactions cannot end until their half messages are read from the tier; will retry", "err", err)
+		s.o.Logger.Warn("transactions cannot end until their half messages are read from the tier; will retry", "err", err)
 		loop.Sleep(ctx, backoff.Next())
 	}
 	return true
@@ -93,7 +93,7 @@ type openHalf struct {
 // recoverDiscards fills ledger.discarded. The caller holds ledger.mu.
 func (s *Service) recoverDiscards() {
 	l := s.ledger
-	if q := s.store.LookupQueue(discardTopic, 0); q != nil {
+	if q := s.o.Store.LookupQueue(discardTopic, 0); q != nil {
 		_ = s.eachRecord(q, q.Max()-recentMax, func(h *half) { l.discarded.put(h.identity(), false) })
 	}
 
@@ -101,7 +101,7 @@ func (s *Service) recoverDiscards() {
 	// decision, the transaction could be decided again. Read them after the discards, whose entries
 	// they overwrite. The decisions that are only in the tier are not needed, since the tier keeps
 	// no discards.
-	if q := s.store.LookupQueue(opTopic, decidedQueue); q != nil {
+	if q := s.o.Store.LookupQueue(opTopic, decidedQueue); q != nil {
 		_ = s.eachRecord(q, s.firstInLog(q), func(h *half) {
 			if len(h.Body) == len(identity{}) {
 				l.discarded.put(identity(h.Body), true)
@@ -129,7 +129,7 @@ func (s *Service) recoverCopies(halves *store.Queue, begin message.QueueOffset) 
 		}
 
 		if topic, id, ok := h.destination(); ok && !l.isClosed(h.QueueOffset) {
-			q := s.store.LookupQueue(topic, id)
+			q := s.o.Store.LookupQueue(topic, id)
 			if _, seen := open.oldest[q]; q != nil && !seen {
 				open.oldest[q] = h.PhyOffset
 			}
@@ -151,7 +151,7 @@ type Open struct {
 // EachOpen calls visit for the undecided transactions, oldest first. Call it after Recover. No
 // transaction can end while it runs.
 func (s *Service) EachOpen(visit func(Open)) {
-	halves := s.store.LookupQueue(halfTopic, 0)
+	halves := s.o.Store.LookupQueue(halfTopic, 0)
 	if halves == nil {
 		return
 	}
@@ -178,7 +178,7 @@ func (s *Service) recoverCommits(q *store.Queue, phy message.PhyOffset, open *op
 	// A commit comes after its half message in the log, so the earlier part of q need not be read.
 	from, err := q.Search(q.Min(), q.Max(), phy)
 	if err != nil {
-		s.logger.Warn("searching for committed messages failed; they may be delivered twice", "topic", q.Topic(), "err", err)
+		s.o.Logger.Warn("searching for committed messages failed; they may be delivered twice", "topic", q.Topic(), "err", err)
 		return
 	}
 
@@ -187,7 +187,7 @@ func (s *Service) recoverCommits(q *store.Queue, phy message.PhyOffset, open *op
 	var m half
 	var buf []byte
 	for u := range q.LogUnits(from) {
-		buf, err = s.store.ReadRecord(buf[:0], u.Phy, &m.View)
+		buf, err = s.o.Store.ReadRecord(buf[:0], u.Phy, &m.View)
 		if err != nil || m.SysFlag&message.SysFlagTransactionMask != message.SysFlagTransactionCommit {
 			continue
 		}

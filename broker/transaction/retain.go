@@ -12,7 +12,7 @@ import (
 
 // backlogs lists the half and op messages from the progress on.
 func (s *Service) backlogs(yield func(store.Backlog) bool) {
-	halves := s.store.LookupQueue(halfTopic, 0)
+	halves := s.o.Store.LookupQueue(halfTopic, 0)
 	if halves == nil {
 		return
 	}
@@ -20,7 +20,7 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 	// Use the saved offset and not progressOf, which never returns less than the queue's first
 	// message. While the tier is switched off, that would hide the open transactions whose half
 	// messages are only in the tier.
-	from, _ := s.progress.Query(groupBytes, halfTopic, 0)
+	from, _ := s.o.Progress.Query(groupBytes, halfTopic, 0)
 	if !yield(store.Backlog{Kind: store.BacklogHalf, Queue: halves, From: min(max(from, 0), halves.Max()), Count: s.countOpen}) {
 		return
 	}
@@ -28,7 +28,7 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 	// The op messages must be kept too. The log never deletes an op message before the half
 	// messages that it names, since those are older. But the tier could, and a transaction that has
 	// ended, but that the progress has not passed yet, would then look open again.
-	if ops := s.store.LookupQueue(opTopic, 0); ops != nil {
+	if ops := s.o.Store.LookupQueue(opTopic, 0); ops != nil {
 		none := func(_, _ message.QueueOffset) int64 { return 0 }
 		yield(store.Backlog{Kind: store.BacklogHalf, Queue: ops, From: s.progressOf(opTopic, ops), Count: none})
 	}
@@ -61,10 +61,10 @@ func (s *Service) recordCommits() message.PhyOffset {
 
 	s.ledger.awaitDecision()
 	firstCommit, err := s.flushOpsOrRetain()
-	if firstCommit == 0 || !s.store.HasTier() {
+	if firstCommit == 0 || !s.o.Store.HasTier() {
 		return noOffset
 	}
-	s.logger.Warn("op messages are not written; retention keeps the committed messages", "position", firstCommit, "err", err)
+	s.o.Logger.Warn("op messages are not written; retention keeps the committed messages", "position", firstCommit, "err", err)
 	return firstCommit
 }
 
@@ -77,8 +77,8 @@ func (s *Service) Fetch(at message.PhyOffset) error {
 		time.AfterFunc(recoveryPoll, func() { close(done) })
 		return &store.PendingError{Done: done}
 	}
-	if at < s.store.MinPhy() {
-		if _, err := s.store.ReadMessage(at, new(message.View), s.caughtUp); store.Pending(err) != nil {
+	if at < s.o.Store.MinPhy() {
+		if _, err := s.o.Store.ReadMessage(at, new(message.View), s.o.CaughtUp); store.Pending(err) != nil {
 			return err
 		}
 	}
@@ -104,7 +104,7 @@ func (s *Service) readRecord(u *units, dst []byte, offset, end message.QueueOffs
 			return store.ErrNoRecord
 		}
 		record, err = u.consumer.ReadRecord(u.queue, dst, offset, unit, v)
-		inLog = unit.Phy >= s.store.MinPhy()
+		inLog = unit.Phy >= s.o.Store.MinPhy()
 		return err
 	})
 	isFromTier := !inLog || store.Pending(err) != nil
@@ -120,7 +120,7 @@ func isLost(err error) bool {
 
 // firstInLog returns the first offset of q whose record is in the log. Min lags behind that.
 func (s *Service) firstInLog(q *store.Queue) message.QueueOffset {
-	first, err := q.Search(q.Min(), q.Max(), s.store.MinPhy())
+	first, err := q.Search(q.Min(), q.Max(), s.o.Store.MinPhy())
 	if err != nil {
 		return q.Min()
 	}

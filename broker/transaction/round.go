@@ -69,7 +69,7 @@ const (
 // Round runs one round of checks. again reports that a limit ended it and the next should follow at
 // once. Only the checker, or a test that has not called Start, may call it.
 func (s *Service) Round() (again bool) {
-	r := &round{Service: s, started: s.now()}
+	r := &round{Service: s, started: s.o.Now()}
 	if ok := r.prepare(); !ok {
 		return false
 	}
@@ -80,8 +80,8 @@ func (s *Service) Round() (again bool) {
 	// The progress must not reach the disk before the copies and commits that justify it. A power
 	// cut could otherwise leave an open transaction behind it, which no round would check.
 	if progress > r.begin || opProgress > r.opBegin {
-		if err := s.log.Durable(s.store.Wrote()); err != nil {
-			s.logger.Warn("progress of transaction checks not saved: syncing the log failed", "err", err)
+		if err := s.o.Log.Durable(s.o.Store.Wrote()); err != nil {
+			s.o.Logger.Warn("progress of transaction checks not saved: syncing the log failed", "err", err)
 			return false
 		}
 	}
@@ -89,8 +89,8 @@ func (s *Service) Round() (again bool) {
 	// A failure to write the file costs only a longer scan after a restart, so the round goes on.
 	s.save(halfTopic, progress)
 	s.save(opTopic, opProgress)
-	if err := s.progress.Persist(); err != nil {
-		s.logger.Error("saving the progress of transaction checks failed", "err", err)
+	if err := s.o.Progress.Persist(); err != nil {
+		s.o.Logger.Error("saving the progress of transaction checks failed", "err", err)
 	}
 
 	s.ledger.mu.Lock()
@@ -108,16 +108,16 @@ func (r *round) prepare() bool {
 	// of the last round.
 	err := r.flushOps()
 	if err == nil {
-		err = r.caughtUp(r.store.Wrote(), time.Now().Add(dispatchWait))
+		err = r.o.CaughtUp(r.o.Store.Wrote(), time.Now().Add(dispatchWait))
 	}
 	if err != nil {
 		if !r.loops.Stopping() { // a shutdown is no reason for a warning
-			r.logger.Warn("skipping a round of transaction checks", "err", err)
+			r.o.Logger.Warn("skipping a round of transaction checks", "err", err)
 		}
 		return false
 	}
 
-	r.halves = r.store.LookupQueue(halfTopic, 0)
+	r.halves = r.o.Store.LookupQueue(halfTopic, 0)
 	if r.halves == nil || r.halves.Gone() {
 		return false // there are no half messages
 	}
@@ -137,7 +137,7 @@ func (r *round) prepare() bool {
 
 // progressOf returns the saved offset, clamped to the queue, or its minimum if there is none.
 func (s *Service) progressOf(topic []byte, q *store.Queue) message.QueueOffset {
-	offset, ok := s.progress.Query(groupBytes, topic, 0)
+	offset, ok := s.o.Progress.Query(groupBytes, topic, 0)
 	if !ok {
 		return q.First()
 	}
@@ -152,19 +152,19 @@ func (s *Service) save(topic []byte, now message.QueueOffset) {
 	// table. A missing offset is written unless it would be 0. The start of the queue cannot stand
 	// in for it, because that start moves back when a tier is switched on again, to half messages
 	// whose op messages the progress has already passed.
-	stored, ok := s.progress.Query(groupBytes, topic, 0)
+	stored, ok := s.o.Progress.Query(groupBytes, topic, 0)
 	isUnchanged := ok && stored == now
 	isUnused := !ok && now == 0
 	if isUnchanged || isUnused {
 		return
 	}
-	s.progress.Set(string(groupBytes), string(topic), 0, now)
+	s.o.Progress.Set(string(groupBytes), string(topic), 0, now)
 }
 
 // readOps marks the half messages that have an op entry. The ledger knows of every later decision,
 // so only its rebuild reads the op messages in the tier. The error is one of the tier.
 func (r *round) readOps(rebuild bool) error {
-	q := r.store.LookupQueue(opTopic, 0)
+	q := r.o.Store.LookupQueue(opTopic, 0)
 	if q == nil || q.Gone() {
 		return nil
 	}
@@ -238,7 +238,7 @@ func (r *round) run() (reached message.QueueOffset) {
 		if r.loops.Stopping() {
 			break
 		}
-		if r.now()-r.started > roundTimeMax {
+		if r.o.Now()-r.started > roundTimeMax {
 			r.early = true
 			break
 		}
@@ -283,7 +283,7 @@ func (r *round) prefetch() {
 			places = append(places, store.Place{Queue: r.halves, Offset: offset})
 		}
 	}
-	fetched := r.store.Prefetch(account.None, r.halves.Topic(), places)
+	fetched := r.o.Store.Prefetch(account.None, r.halves.Topic(), places)
 	r.fetched = places[fetched-1].Offset + 1
 }
 
@@ -300,7 +300,7 @@ func (r *round) visit() bool {
 	// Drop the half message of a deleted topic. A copy of it would be newer than the deletion, and
 	// could be committed to a new topic of the same name.
 	if r.topicDeleted(&m.half) {
-		r.logger.Info("dropping half message of deleted topic", m.logAttrs()...)
+		r.o.Logger.Info("dropping half message of deleted topic", m.logAttrs()...)
 		r.drop(m.offset)
 		return true
 	}
@@ -321,7 +321,7 @@ func (r *round) visit() bool {
 	}
 	times, checked := m.checkTimes()
 	if !known {
-		age = r.now() - r.storeTime(&m.half) // the transaction is at least as old as this copy
+		age = r.o.Now() - r.storeTime(&m.half) // the transaction is at least as old as this copy
 	}
 	switch {
 	case checked && times >= int64(r.settings.Load().CheckMax), age > r.settings.Load().ReservedTime:
@@ -375,7 +375,7 @@ func (r *round) isCurrent(m *move) bool {
 // theirs.
 func (r *round) mayCopy(m *move) bool {
 	// The sender has been charged for the commit, but not for this copy.
-	if r.hasRoom != nil && !r.hasRoom(int64(r.size)+int64(m.Size)) {
+	if r.o.HasRoom != nil && !r.o.HasRoom(int64(r.size)+int64(m.Size)) {
 		return false
 	}
 	r.ledger.mu.Lock()
@@ -413,7 +413,7 @@ func (r *round) read(h *half) (found, stop bool) {
 	// The tier is unreachable. Keep the progress here, so that the transactions in the tier wait
 	// until it works again, and jump ahead to the half messages that are still in the log.
 	if errors.Is(err, errTier) {
-		r.logger.Warn("reading a half message from the tier failed; will retry", "offset", r.at, "err", err)
+		r.o.Logger.Warn("reading a half message from the tier failed; will retry", "offset", r.at, "err", err)
 		r.stay(r.at)
 		r.at = max(r.at, min(r.halves.Min(), r.end)-1)
 		return false, false
@@ -423,14 +423,14 @@ func (r *round) read(h *half) (found, stop bool) {
 	// failures give the message up, since it must not block the checks of all others.
 	if !isLost(err) {
 		if times := r.unread.add(r.at); times < readTriesMax {
-			r.logger.Warn("reading a half message failed; will retry", "offset", r.at, "err", err)
+			r.o.Logger.Warn("reading a half message failed; will retry", "offset", r.at, "err", err)
 			return false, true
 		}
 	}
 
 	r.stats.corrupt.Add(1)
 	// A corrupt or deleted record is reported where it is found, unless a power cut took it.
-	r.store.Losses().Report(!isLost(err), r.logger.Error, "skipping corrupt or deleted half message; its transaction is lost",
+	r.o.Store.Losses().Report(!isLost(err), r.o.Logger.Error, "skipping corrupt or deleted half message; its transaction is lost",
 		"offset", r.at, "err", err)
 	r.drop(r.at)
 	return false, false
@@ -445,8 +445,8 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 
 	// The topic is created on first use, and before appendBatch takes the ledger's lock.
 	if slices.ContainsFunc(r.batch, func(m move) bool { return m.kind == moveDiscard }) {
-		if rejection := r.discardTopic(); rejection != nil {
-			r.logger.Warn("transaction checks paused: creating the discard topic failed", "err", rejection)
+		if rejection := r.o.DiscardTopic(); rejection != nil {
+			r.o.Logger.Warn("transaction checks paused: creating the discard topic failed", "err", rejection)
 			return r.batch[0].offset, false
 		}
 	}
@@ -454,7 +454,7 @@ func (r *round) flush() (progress message.QueueOffset, ok bool) {
 	end, progress, ok := r.appendBatch()
 	// A producer may respond at once, so the copy must be readable first. Copies that are not
 	// confirmed in time are checked in the next round.
-	readable := r.log.Await(end) == nil
+	readable := r.o.Log.Await(end) == nil
 	for i := range r.batch {
 		m := &r.batch[i]
 		isCopiedCheck := m.copied && m.kind == moveCheck
@@ -477,7 +477,7 @@ func (r *round) clearBatch() {
 // appendBatch appends the moves whose transactions are still open and returns the end of the log.
 // The other results are those of flush.
 func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffset, ok bool) {
-	defer r.store.HoldDeletions()()
+	defer r.o.Store.HoldDeletions()()
 	r.ledger.mu.Lock()
 	defer r.ledger.mu.Unlock()
 
@@ -502,9 +502,9 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 		messages[i].Account = r.ledger.accounts.ownerOf(r.batch[i].offset)
 		messages[i].Purpose = account.Checked
 	}
-	end, err := r.log.Append(messages)
+	end, err := r.o.Log.Append(messages)
 	if err != nil {
-		r.logger.Warn("transaction checks paused: copying half messages failed", "err", err)
+		r.o.Logger.Warn("transaction checks paused: copying half messages failed", "err", err)
 		return 0, r.batch[0].offset, false
 	}
 
@@ -517,7 +517,7 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 		switch {
 		case stored.Err != nil:
 			if err := r.moveFailed(m, stored.Err); err != nil && ok {
-				r.logger.Warn("transaction checks paused: copying a half message failed", "offset", m.offset, "err", err)
+				r.o.Logger.Warn("transaction checks paused: copying a half message failed", "offset", m.offset, "err", err)
 				progress, ok = m.offset, false
 			}
 		case m.kind == moveDiscard:
@@ -535,14 +535,14 @@ func (r *round) appendBatch() (end message.PhyOffset, progress message.QueueOffs
 
 // gaveUp records a discard. The caller holds ledger.mu.
 func (r *round) gaveUp(m *move) {
-	if r.duplicates != nil {
-		r.duplicates.Cancel(new(m.View.Record()))
+	if r.o.Duplicates != nil {
+		r.o.Duplicates.Cancel(new(m.View.Record()))
 	}
 	owner := r.ledger.accounts.closed(m.offset)
 	r.leave(m.offset)
 	r.ledger.discarded.putFor(owner, m.id, false)
 	r.stats.discarded.Add(1)
-	r.logger.Warn("discarding undecided transaction", append(m.logAttrs(), "movedTo", string(discardTopic))...)
+	r.o.Logger.Warn("discarding undecided transaction", append(m.logAttrs(), "movedTo", string(discardTopic))...)
 }
 
 // moveFailed handles a copy that the store rejected. If it can never be stored, for example because
@@ -552,7 +552,7 @@ func (r *round) moveFailed(m *move, err error) error {
 	if !errors.Is(err, store.ErrTooLarge) && !errors.Is(err, store.ErrProperties) && !errors.Is(err, store.ErrBadTopic) {
 		return err
 	}
-	if rejection := r.discardTopic(); rejection != nil {
+	if rejection := r.o.DiscardTopic(); rejection != nil {
 		return rejection
 	}
 
@@ -560,14 +560,14 @@ func (r *round) moveFailed(m *move, err error) error {
 	whole := store.Message{Record: m.View.Record()}
 	whole.Topic = discardTopic
 	whole.QueueID = 0
-	if failed := r.log.Send(&whole, false); failed != nil {
+	if failed := r.o.Log.Send(&whole, false); failed != nil {
 		// If the record itself has no error, the log is only overloaded, and a later round tries
 		// again. Otherwise the store has rejected this record too, and nothing more can be tried.
 		if whole.Err == nil {
 			return failed
 		}
 		r.stats.corrupt.Add(1)
-		r.store.Losses().Report(true, r.logger.Error, "discarding a half message failed; its transaction is lost",
+		r.o.Store.Losses().Report(true, r.o.Logger.Error, "discarding a half message failed; its transaction is lost",
 			"offset", m.offset, "err", failed)
 		r.leave(m.offset)
 		return nil

@@ -91,22 +91,8 @@ type Options struct {
 
 // Service manages the transactions of a broker.
 type Service struct {
-	settings     atomic.Pointer[Settings] // replaced as a whole by Configure
-	store        *store.Store
-	log          Log
-	progress     Progress
-	producers    Producers
-	caughtUp     func(message.PhyOffset, time.Time) error
-	syncLog      func() error
-	readQueues   func([]byte) int32
-	discardTopic func() *wire.Error
-	hasRoom      func(int64) bool
-	duplicates   Duplicates
-	ended        func([]byte, bool, message.Millis)
-	recovered    func()
-	host         message.Host
-	logger       *slog.Logger
-	now          func() message.Millis
+	settings atomic.Pointer[Settings] // replaced as a whole by Configure
+	o        Options                  // its Settings are those of the start, and may be outdated
 
 	ledger  *ledger
 	pending opBuffer
@@ -151,21 +137,7 @@ type Stats struct {
 // New returns a Service that does nothing until Start.
 func New(o Options) *Service {
 	s := &Service{
-		store:         o.Store,
-		log:           o.Log,
-		progress:      o.Progress,
-		producers:     o.Producers,
-		caughtUp:      o.CaughtUp,
-		syncLog:       o.SyncLog,
-		readQueues:    o.ReadQueues,
-		discardTopic:  o.DiscardTopic,
-		hasRoom:       o.HasRoom,
-		duplicates:    o.Duplicates,
-		ended:         o.Ended,
-		recovered:     o.Recovered,
-		host:          o.Host,
-		logger:        o.Logger,
-		now:           o.Now,
+		o:             o,
 		ledger:        newLedger(o.Accounts),
 		checksSent:    map[message.QueueOffset]int64{},
 		carryAfterMin: int64(carryDistanceMin),
@@ -173,8 +145,8 @@ func New(o Options) *Service {
 		loops:         loop.NewGroup(context.Background()),
 	}
 	s.Configure(o.Settings)
-	if s.recovered == nil {
-		s.recovered = func() {}
+	if s.o.Recovered == nil {
+		s.o.Recovered = func() {}
 	}
 	o.Store.RetainFrom(s.recordCommits)
 	o.Store.RetainBacklogs(s.backlogs)
@@ -210,7 +182,7 @@ func (s *Service) Stats() Stats {
 		Discarded:    c.discarded.Load(),
 		Corrupt:      c.corrupt.Load(),
 	}
-	if q := s.store.LookupQueue(halfTopic, 0); q != nil {
+	if q := s.o.Store.LookupQueue(halfTopic, 0); q != nil {
 		out.Pending = max(0, int64(q.Max()-s.progressOf(halfTopic, q))-c.endedAhead.Load())
 	}
 	s.pending.mu.Lock()
@@ -254,14 +226,14 @@ func (s *Service) writeOps(ctx context.Context) {
 
 		// Commits share an op message to save appends. Waiting is safe: after a crash,
 		// recoverCommits finds them by their messages.
-		left := since + s.settings.Load().OpInterval - s.now()
+		left := since + s.settings.Load().OpInterval - s.o.Now()
 		if bytes <= s.settings.Load().OpBytesMax && left > 0 {
 			timer.Reset(time.Duration(left) * time.Millisecond)
 			continue
 		}
 
 		if err := s.flushOps(); err != nil {
-			s.logger.Warn("writing op messages failed; will retry", "err", err)
+			s.o.Logger.Warn("writing op messages failed; will retry", "err", err)
 			timer.Reset(retryPause)
 		}
 	}
@@ -270,7 +242,7 @@ func (s *Service) writeOps(ctx context.Context) {
 // addOp queues the op entries for half messages.
 func (s *Service) addOp(offsets ...message.QueueOffset) {
 	for _, offset := range offsets {
-		if wake := s.pending.add(offset, s.now(), s.settings.Load().OpBytesMax); wake {
+		if wake := s.pending.add(offset, s.o.Now(), s.settings.Load().OpBytesMax); wake {
 			s.wakeOps.Notify()
 		}
 	}
@@ -293,7 +265,7 @@ func (s *Service) flushOpsOrRetain() (firstCommit message.PhyOffset, _ error) {
 	firstCommit = s.pending.takeFirstCommit()
 	unwritten, err := s.appendOps(s.pending.takeOps())
 	if err != nil {
-		s.pending.putBack(unwritten, s.now())
+		s.pending.putBack(unwritten, s.o.Now())
 		s.pending.noteCommit(firstCommit)
 		return firstCommit, errors.Join(errOpNotWritten, err)
 	}
@@ -309,7 +281,7 @@ func (s *Service) appendOps(ops []byte) (unwritten []byte, _ error) {
 	// A power cut can keep later pages of the log and lose earlier ones. If it kept an op message
 	// without the committed message or the copy that it stands for, the transaction would be
 	// neither delivered nor checked.
-	if err := s.syncLog(); err != nil {
+	if err := s.o.SyncLog(); err != nil {
 		return ops, err
 	}
 	for len(ops) > 0 {
@@ -323,8 +295,8 @@ func (s *Service) appendOps(ops []byte) (unwritten []byte, _ error) {
 }
 
 func (s *Service) appendOpMessage(queue message.QueueID, body []byte) error {
-	return s.log.Send(&store.Message{Record: message.Record{Topic: opTopic, QueueID: queue, Body: body, BodyCRC: message.BodyCRC(body),
-		Properties: opProperties, BornTimestamp: s.now(), BornHost: s.host}, Settles: true}, false)
+	return s.o.Log.Send(&store.Message{Record: message.Record{Topic: opTopic, QueueID: queue, Body: body, BodyCRC: message.BodyCRC(body),
+		Properties: opProperties, BornTimestamp: s.o.Now(), BornHost: s.o.Host}, Settles: true}, false)
 }
 
 var errOpNotWritten = errors.New("transaction: the op message, which records a commit or rollback, was not written")

@@ -30,7 +30,7 @@ func TestSpaceIsSetAsideForOpenTransactionsOnly(t *testing.T) {
 
 func TestAFirstCheckMakesNoCopyOnANearlyFullDisk(t *testing.T) {
 	b := newFixture(t, defaults())
-	b.hasRoom = func(int64) bool { return false }
+	b.o.HasRoom = func(int64) bool { return false }
 	b.half("p", "x")
 	b.clock += 2 * defaults().TimeOut
 	b.Round()

@@ -30,7 +30,7 @@ func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func
 	}
 	m := &w.half
 	topic, queue, ok := m.destination()
-	isDeliverable := ok && int32(queue) < s.readQueues(topic) && mayPublish(topic)
+	isDeliverable := ok && int32(queue) < s.o.ReadQueues(topic) && mayPublish(topic)
 	// With its own immunity, validateEnd may have to block, which an event loop must not do.
 	hasOwnImmunity := m.props.Get(message.PropertyCheckImmunitySeconds) != nil
 	if !isDeliverable || hasOwnImmunity {
@@ -42,7 +42,7 @@ func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func
 	id := m.identity()
 
 	// The locks are those of decide. Their holders may be waiting for the disk.
-	release, ok := s.store.TryHoldDeletions()
+	release, ok := s.o.Store.TryHoldDeletions()
 	if !ok {
 		return false
 	}
@@ -60,7 +60,7 @@ func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func
 	}
 	appendFromLoop := func(record message.Record) *wire.Error {
 		w.batch[0] = store.Message{Record: record, Purpose: account.Prepaid, Settles: true}
-		_, err := s.log.AppendFromLoop(w.batch[:])
+		_, err := s.o.Log.AppendFromLoop(w.batch[:])
 		return rejectionOf(cmp.Or(err, w.batch[0].Err))
 	}
 	return s.decideLocked(m, id, true, false, appendFromLoop).Code == wire.ResponseSuccess
@@ -68,7 +68,7 @@ func (s *Service) TryCommit(h *wire.EndTransactionRequestHeader, mayPublish func
 
 // readHotHalf reads the half message at both offsets of h, if its unit and record are in memory.
 func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, w *Scratch) bool {
-	halves := s.store.LookupQueue(halfTopic, 0)
+	halves := s.o.Store.LookupQueue(halfTopic, 0)
 	if halves == nil {
 		return false
 	}

@@ -43,7 +43,7 @@ func (c *cycle) resume(begin message.QueueOffset, halves *store.Queue) message.Q
 func (r *round) wait(m *move) {
 	c := &r.cycle
 	c.waitingBytes += int64(m.Size)
-	behind := int64(r.store.Wrote() - m.PhyOffset)
+	behind := int64(r.o.Store.Wrote() - m.PhyOffset)
 	if c.carryAfter == 0 || behind <= max(c.carryAfter, carryShare*c.waitingBytes) || !r.mayCopy(m) {
 		r.stay(m.offset)
 		return
@@ -82,9 +82,9 @@ func (r *round) endRound(progress, reached message.QueueOffset) {
 	}
 	c.carryAfter = max(r.carryAfterMin, carryShare*c.waitingBytes)
 
-	if now := r.now(); c.unasked > 0 && (now-r.warned >= unaskedWarnInterval || now < r.warned) {
+	if now := r.o.Now(); c.unasked > 0 && (now-r.warned >= unaskedWarnInterval || now < r.warned) {
 		r.warned = now
-		r.logger.Warn("no producer can be asked about open transactions", append(c.unaskedAttrs, "transactions", c.unasked,
+		r.o.Logger.Warn("no producer can be asked about open transactions", append(c.unaskedAttrs, "transactions", c.unasked,
 			"hint", "start a producer of the group; they wait for as long as messages are kept, and are then discarded")...)
 	}
 }

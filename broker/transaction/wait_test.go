@@ -19,7 +19,7 @@ func TestChecksThatReachNoProducerDoNotCount(t *testing.T) {
 			s.CheckMax = 3
 			b := newFixture(t, s)
 			var lines bytes.Buffer
-			b.logger = slog.New(slog.NewTextHandler(&lines, nil))
+			b.o.Logger = slog.New(slog.NewTextHandler(&lines, nil))
 			b.online["p"] = c.online
 			b.dead[1] = true
 			b.half("p", "x")

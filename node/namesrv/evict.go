@@ -84,7 +84,7 @@ func (s *Server) shorten(h *holding, n int64) {
 		return h.group.topics[topic].serial
 	}
 	slices.SortFunc(h.topics, func(a, b string) int { return cmp.Compare(rank(b), rank(a)) })
-	s.logger.Warn("route table is full; dropping routes of the largest account", "broker", h.group.BrokerName, "first", h.topics[0],
+	s.o.Logger.Warn("route table is full; dropping routes of the largest account", "broker", h.group.BrokerName, "first", h.topics[0],
 		"hint", "delete unused topics or give the name server more memory")
 	var freed int64
 	for freed <= n {

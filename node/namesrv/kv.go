@@ -22,7 +22,7 @@ type kvLayout struct {
 func (s *Server) loadKV() error {
 	s.kv = make(kvTable)
 	var layout kvLayout
-	data, err := s.kvFile.Load(func(data []byte) error {
+	data, err := s.o.KV.Load(func(data []byte) error {
 		layout = kvLayout{}
 		return wire.DecodeFile(data, &layout)
 	})
@@ -59,8 +59,8 @@ func (s *Server) changeKV(change func(kvTable) *wire.Error) wire.Reply {
 	if rejection := change(next); rejection != nil {
 		return rejection.Reply()
 	}
-	if err := s.kvFile.Save(wire.EncodeBody(kvLayout{ConfigTable: next})); err != nil {
-		s.logger.Error("saving name server KV table failed", "err", err)
+	if err := s.o.KV.Save(wire.EncodeBody(kvLayout{ConfigTable: next})); err != nil {
+		s.o.Logger.Error("saving name server KV table failed", "err", err)
 		return failure(wire.ResponseSystemError, "the KV table cannot be saved: "+err.Error())
 	}
 	s.mu.Lock()
@@ -73,10 +73,9 @@ func (s *Server) putKV(c *call) wire.Reply {
 	var h wire.PutKVConfigRequestHeader
 	if err := wire.DecodeHeader(c.cmd, &h); err != nil {
 		// Apache RocketMQ has a specific remark for these two fields.
-		if _, has := c.cmd.GetExt("namespace"); !has {
-			return failure(wire.ResponseSystemError, "namespace or key is null")
-		}
-		if _, has := c.cmd.GetExt("key"); !has {
+		_, hasNamespace := c.cmd.GetExt("namespace")
+		_, hasKey := c.cmd.GetExt("key")
+		if !hasNamespace || !hasKey {
 			return failure(wire.ResponseSystemError, "namespace or key is null")
 		}
 		return wire.ReplyOf(err)

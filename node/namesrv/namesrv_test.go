@@ -350,7 +350,7 @@ func TestSettings(t *testing.T) {
 	s := newServer(t, f)
 	expect(t, "show", send(t, s, 1, 319, ""), 0,
 		"", "enableTopicList=true\nkvConfigPath=namesrv/kvConfig.json\nlistenPort=9876\norderMessageEnable=false\n")
-	for _, key := range forbiddenSettings() {
+	for _, key := range forbiddenSettings {
 		expect(t, key, send(t, s, 1, 318, "enableTopicList=false\n"+key+" = /x\n"), 16, "Can not update config in black list.", "")
 	}
 	expect(t, "untouched", send(t, s, 1, 319, ""), 0, "", "enableTopicList=true")
@@ -450,7 +450,7 @@ func TestConcurrentUse(t *testing.T) {
 func TestControllerDecidesWhoIsTheMaster(t *testing.T) {
 	s := newServer(t, nil)
 	elected := ""
-	s.vouches = func(_, addr string, _ int64) (isMaster, known bool) { return addr == elected, elected != "" }
+	s.o.Vouches = func(_, addr string, _ int64) (isMaster, known bool) { return addr == elected, elected != "" }
 	claim := func(addr string, epoch int64) wire.Reply {
 		body := wire.EncodeBody(wire.RegisterBrokerBody{TopicConfigSerializeWrapper: wire.TopicConfigSerializeWrapper{
 			DataVersion: wire.DataVersion{StateVersion: epoch}}})
@@ -496,7 +496,7 @@ func TestNameServerThatIsCutOffSendsItsClientsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := embeddedServer(t, nil)
 		closed := make(chan any, 3)
-		s.close = func(conn any, _ string) { closed <- conn }
+		s.o.Close = func(conn any, _ string) { closed <- conn }
 		ask := func(conn string) { send(t, s, conn, wire.RequestGetRouteInfoByTopic, "", "topic", "T1") }
 		ask("before")
 		s.UnregisterEmbedded()

@@ -12,8 +12,8 @@ import (
 const faqHint = "\nSee https://rocketmq.apache.org/docs/bestPractice/06FAQ for further details."
 
 func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply {
-	if s.beforeRoute != nil && !h.NoCreate {
-		s.beforeRoute(h.Topic)
+	if s.o.BeforeRoute != nil && !h.NoCreate {
+		s.o.BeforeRoute(h.Topic)
 	}
 	warmUp := s.warmUp.Load()
 	relayed, err := warmUp.relay(h)
@@ -33,16 +33,16 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 	// A broker that has registered on this connection would lose its routes if it were closed.
 	isBroker := len(s.routes.byConn[c.conn]) > 0
 	s.mu.RUnlock()
-	if !isBroker && s.cutOff != nil {
-		cutOff = cutOff || s.cutOff()
+	if !isBroker && s.o.CutOff != nil {
+		cutOff = cutOff || s.o.CutOff()
 	}
 	// This name server has lost touch with the cluster, so it will not learn of a new master. Close
 	// the connection after the response. A Java client stays with one name server for as long as
 	// the connection lasts, and would keep getting outdated routes. Our own commands, which set
 	// NoCreate, keep their connection: they do not connect again, and ask other name servers too.
-	if conn := c.conn; cutOff && !h.NoCreate && s.close != nil {
+	if conn := c.conn; cutOff && !h.NoCreate && s.o.Close != nil {
 		time.AfterFunc(cutOffCloseDelay, func() {
-			s.close(conn, "this name server is cut off from the master, "+
+			s.o.Close(conn, "this name server is cut off from the master, "+
 				"so its routes may be outdated; ask another name server")
 		})
 	}
@@ -50,10 +50,7 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 		return errNotReady
 	}
 	if !ok {
-		topic := h.Topic
-		if len(topic) > nameBytesMax {
-			topic = topic[:nameBytesMax]
-		}
+		topic := h.Topic[:min(len(h.Topic), nameBytesMax)]
 		return failure(wire.ResponseTopicNotExist, "No topic route info in name server for the topic: "+topic+faqHint)
 	}
 	if mode, _ := c.cmd.GetExt("__ZONE_MODE"); string(mode) == "true" {
@@ -70,7 +67,7 @@ func (s *Server) routeInfo(c *call, h wire.GetRouteInfoRequestHeader) wire.Reply
 
 // readdress applies Options.DirectAddr to a copy of the addresses of one broker name.
 func (s *Server) readdress(c *call, addrs map[int64]string) {
-	if s.directAddr == nil {
+	if s.o.DirectAddr == nil {
 		return
 	}
 	registered := ""
@@ -81,7 +78,7 @@ func (s *Server) readdress(c *call, addrs map[int64]string) {
 	s.mu.RUnlock()
 	for id, addr := range addrs {
 		if addr == registered {
-			addrs[id] = cmp.Or(s.directAddr(c.remote.Addr()), addr)
+			addrs[id] = cmp.Or(s.o.DirectAddr(c.remote.Addr()), addr)
 		}
 	}
 }
@@ -116,7 +113,7 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 	}
 	rejected := map[string]string{}
 	for _, m := range s.rejectedMasters {
-		if s.now()-m.time < brokerExpiry {
+		if s.o.Now()-m.time < brokerExpiry {
 			rejected[m.broker] = m.addr
 		}
 	}
@@ -130,7 +127,7 @@ func (s *Server) clusterInfo(c *call) wire.Reply {
 	}
 	h.Departed = string(wire.EncodeBody(departed))
 	h.RejectedMasters = string(wire.EncodeBody(rejected))
-	h.CutOff = s.cutOff != nil && s.cutOff()
+	h.CutOff = s.o.CutOff != nil && s.o.CutOff()
 	return success(h, wire.EncodeBody(info))
 }
 
@@ -176,7 +173,7 @@ func (s *Server) changePerm(c *call, broker string, change func(int32) int32) (c
 			count++
 		}
 	}
-	s.logger.Info("broker write permission changed", "broker", broker, "topics", count, "code", c.cmd.Code, "remote", c.remote)
+	s.o.Logger.Info("broker write permission changed", "broker", broker, "topics", count, "code", c.cmd.Code, "remote", c.remote)
 	return count
 }
 
@@ -236,22 +233,13 @@ func sysFlagOf(byBroker map[string]wire.QueueData) int32 {
 	return byBroker[slices.Min(slices.Collect(maps.Keys(byBroker)))].TopicSysFlag
 }
 
-func (s *Server) unitTopics(*call) wire.Reply {
-	return s.topicList("enableTopicList", func(_ string, b map[string]wire.QueueData) bool {
-		return sysFlagOf(b)&wire.TopicSysFlagUnit != 0
-	})
-}
-
-func (s *Server) unitSubTopics(*call) wire.Reply {
-	return s.topicList("enableTopicList", func(_ string, b map[string]wire.QueueData) bool {
-		return sysFlagOf(b)&wire.TopicSysFlagUnitSub != 0
-	})
-}
-
-func (s *Server) unitSubUnUnitTopics(*call) wire.Reply {
-	return s.topicList("enableTopicList", func(_ string, b map[string]wire.QueueData) bool {
-		return sysFlagOf(b)&(wire.TopicSysFlagUnit|wire.TopicSysFlagUnitSub) == wire.TopicSysFlagUnitSub
-	})
+// topicsByFlag returns a handler that lists the topics whose topicSysFlag has all bits of required
+// and no bit of excluded.
+func (s *Server) topicsByFlag(required, excluded int32) func(*call) wire.Reply {
+	pass := func(_ string, byBroker map[string]wire.QueueData) bool {
+		return sysFlagOf(byBroker)&(required|excluded) == required
+	}
+	return func(*call) wire.Reply { return s.topicList("enableTopicList", pass) }
 }
 
 func (s *Server) deleteTopic(_ *call, h wire.DeleteTopicFromNamesrvRequestHeader) wire.Reply {

@@ -43,7 +43,7 @@ func (s *Server) RegisterEmbedded(e Embedded, topics []wire.TopicConfig, version
 	for _, config := range topics {
 		s.embedded.topics[config.TopicName] = config
 	}
-	s.renewEmbedded(topics, s.now())
+	s.renewEmbedded(topics, s.o.Now())
 }
 
 // StepDownEmbedded gives the embedded broker, which was the master, the id of a slave. It stays in
@@ -53,7 +53,7 @@ func (s *Server) StepDownEmbedded(id int64, wait time.Duration) {
 	defer s.mu.Unlock()
 	if s.embedded != nil {
 		s.embedded.ID = id
-		s.successorDue = s.now() + message.Millis(wait.Milliseconds())
+		s.successorDue = s.o.Now() + message.Millis(wait.Milliseconds())
 		s.finishStepDown()
 	}
 }
@@ -79,10 +79,10 @@ func (s *Server) UnregisterEmbedded() {
 // askController reports whether a broker that registers as the master is the elected one, or an
 // impostor. It is neither if no controller can tell. The caller must not hold mu.
 func (s *Server) askController(broker, addr string, id int64, version wire.DataVersion) (elected, impostor bool) {
-	if id != 0 || s.vouches == nil {
+	if id != 0 || s.o.Vouches == nil {
 		return false, false
 	}
-	isMaster, known := s.vouches(broker, addr, version.StateVersion)
+	isMaster, known := s.o.Vouches(broker, addr, version.StateVersion)
 	return known && isMaster, known && !isMaster
 }
 
@@ -133,7 +133,7 @@ func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis
 	e := s.embedded
 	e.renewed = renewed
 	master, _ := s.routes.brokers[e.Broker].member(0)
-	if e.ID != 0 && master.addr == e.Addr && s.now() < s.successorDue {
+	if e.ID != 0 && master.addr == e.Addr && s.o.Now() < s.successorDue {
 		// The former master still waits for its successor. An address has only one id, so
 		// registering it as a slave now would leave the routes without a master.
 		return
@@ -145,7 +145,7 @@ func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis
 	if e.IsServing && e.ID == 0 {
 		r.isCompleteFor = allTopics
 	}
-	s.routes.register(r, s.now())
+	s.routes.register(r, s.o.Now())
 	// A later renewal may have only some of the topics, and must not remove the routes of the
 	// others.
 	e.IsServing = false
@@ -159,7 +159,7 @@ func (s *Server) Run(ctx context.Context) {
 	for {
 		select {
 		case <-time.After(s.scanInterval()):
-			s.Scan(time.UnixMilli(int64(s.now())))
+			s.Scan(time.UnixMilli(int64(s.o.Now())))
 		case <-s.reconfigured:
 		case <-ctx.Done():
 			return
@@ -176,7 +176,7 @@ func (s *Server) Scan(at time.Time) {
 		if live.conn == nil || now-live.lastUpdate <= live.timeout {
 			continue
 		}
-		s.logger.Warn("broker registration expired; removing its routes", "cluster", key.cluster, "broker", key.addr,
+		s.o.Logger.Warn("broker registration expired; removing its routes", "cluster", key.cluster, "broker", key.addr,
 			"silent", (now-live.lastUpdate)/1000)
 		closing = append(closing, live.conn)
 		s.routes.unregister(key)
@@ -189,11 +189,11 @@ func (s *Server) Scan(at time.Time) {
 		s.renewEmbedded(slices.Collect(maps.Values(e.topics)), now)
 	}
 	s.mu.Unlock()
-	if s.close == nil {
+	if s.o.Close == nil {
 		return
 	}
 	for _, conn := range closing {
-		s.close(conn, "broker registration expired")
+		s.o.Close(conn, "broker registration expired")
 	}
 }
 
@@ -213,7 +213,7 @@ func (s *Server) ConnClosed(conn any) {
 		return
 	}
 	for key := range s.routes.byConn[conn] {
-		s.logger.Info("broker disconnected; removing its routes", "cluster", key.cluster, "broker", key.addr)
+		s.o.Logger.Info("broker disconnected; removing its routes", "cluster", key.cluster, "broker", key.addr)
 		s.routes.unregister(key)
 	}
 }
@@ -241,7 +241,7 @@ func (s *Server) claims(name string, id int64, addr string) bool {
 }
 
 func (s *Server) rejectClaim(c *call) wire.Reply {
-	s.logger.Warn("rejected a request that claims this broker's name or address", "code", c.cmd.Code, "remote", c.remote,
+	s.o.Logger.Warn("rejected a request that claims this broker's name or address", "code", c.cmd.Code, "remote", c.remote,
 		"hint", "give each master its own brokerName, and each slave its own brokerId")
 	return failure(wire.ResponseNoPermission, "the broker name or address belongs to the broker that runs this name server; "+
 		"give the other broker its own brokerName, or its own brokerId if it is a slave")
@@ -287,7 +287,7 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 	elected, impostor := s.askController(r.broker, r.addr, r.id, r.version)
 	if impostor {
 		s.noteRejectedMaster(r.broker, r.addr)
-		s.logger.Warn("rejected a master that the controller has not elected", "broker", r.broker, "address", r.addr, "remote", c.remote)
+		s.o.Logger.Warn("rejected a master that the controller has not elected", "broker", r.broker, "address", r.addr, "remote", c.remote)
 		return failure(wire.ResponseNoPermission, "the controller has elected another master of this broker name")
 	}
 	r.elected = elected
@@ -298,7 +298,7 @@ func (s *Server) noteRejectedMaster(broker, addr string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	list := slices.DeleteFunc(s.rejectedMasters, func(m rejectedMaster) bool { return m.broker == broker })
-	list = append(list, rejectedMaster{broker, addr, s.now()})
+	list = append(list, rejectedMaster{broker, addr, s.o.Now()})
 	s.rejectedMasters = list[max(len(list)-departedMax, 0):]
 }
 
@@ -311,7 +311,7 @@ func (s *Server) addBroker(c *call, r *registration) wire.Reply {
 	}
 	r.deleteMissing = s.settings["deleteTopicWithBrokerRegistration"] == "true"
 	isNew := s.routes.live[liveKey{r.cluster, r.addr}] == nil
-	result := s.routes.register(r, s.now())
+	result := s.routes.register(r, s.o.Now())
 	s.finishStepDown()
 	s.evict()
 	evicted := s.routes.brokers[r.broker] == nil
@@ -324,7 +324,7 @@ func (s *Server) addBroker(c *call, r *registration) wire.Reply {
 		return errTableFull
 	}
 	if isNew {
-		s.logger.Info("broker registered", "cluster", r.cluster, "broker", r.broker, "id", r.id, "address", r.addr,
+		s.o.Logger.Info("broker registered", "cluster", r.cluster, "broker", r.broker, "id", r.id, "address", r.addr,
 			"topics", len(r.topics), "remote", c.remote)
 	}
 	if result.masterAddr != "" {
@@ -347,7 +347,7 @@ func (s *Server) unregisterBroker(c *call, h wire.UnregisterBrokerRequestHeader)
 		return success(nil, nil)
 	}
 	s.routes.unregister(key)
-	s.logger.Info("broker unregistered", "cluster", h.ClusterName, "broker", h.BrokerName, "id", h.BrokerID, "address", h.BrokerAddr,
+	s.o.Logger.Info("broker unregistered", "cluster", h.ClusterName, "broker", h.BrokerName, "id", h.BrokerID, "address", h.BrokerAddr,
 		"remote", c.remote)
 	return success(nil, nil)
 }
@@ -355,7 +355,7 @@ func (s *Server) unregisterBroker(c *call, h wire.UnregisterBrokerRequestHeader)
 func (s *Server) brokerHeartbeat(_ *call, h wire.BrokerHeartbeatRequestHeader) wire.Reply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.routes.touch(h.ClusterName, h.BrokerAddr, s.now())
+	s.routes.touch(h.ClusterName, h.BrokerAddr, s.o.Now())
 	return success(nil, nil)
 }
 
@@ -368,7 +368,7 @@ func (s *Server) queryDataVersion(c *call, h wire.QueryDataVersionRequestHeader)
 	defer s.mu.Unlock()
 	changed := s.routes.changed(h.ClusterName, h.BrokerAddr, theirs)
 	if !changed {
-		s.routes.touch(h.ClusterName, h.BrokerAddr, s.now())
+		s.routes.touch(h.ClusterName, h.BrokerAddr, s.o.Now())
 	}
 	var body []byte
 	if live := s.routes.live[liveKey{h.ClusterName, h.BrokerAddr}]; live != nil {

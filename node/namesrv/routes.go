@@ -248,18 +248,14 @@ func (g *brokerGroup) mappingBytes(topic string) int64 {
 func routeBytes(topic string) int64 { return int64(entryBytes + len(topic)) }
 
 func (t *routeTable) dropRoute(topic, broker string) {
-	byBroker := t.topics[topic]
-	if _, has := byBroker[broker]; !has {
+	if _, has := t.topics[topic][broker]; !has {
 		return
 	}
-	delete(byBroker, broker)
+	nested.Delete(t.topics, topic, broker)
 	t.setMapping(t.brokers[broker], topic, nil)
 	delete(t.brokers[broker].topics, topic)
 	t.pairs--
 	t.charge(t.brokers[broker], -routeBytes(topic))
-	if len(byBroker) == 0 {
-		delete(t.topics, topic)
-	}
 }
 
 // changed reports whether version differs from the broker's registered data version.

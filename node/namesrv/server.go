@@ -60,22 +60,13 @@ type Options struct {
 
 // Server is a name server.
 type Server struct {
-	logger       *slog.Logger
-	now          func() message.Millis
-	close        func(conn any, reason string)
-	vouches      func(broker, addr string, epoch int64) (isMaster, known bool)
-	cutOff       func() bool
-	beforeRoute  func(topic string)
-	directAddr   func(client netip.Addr) string
+	o            Options
 	memory       *budget.Pool // of the routes of remote brokers
 	reconfigured loop.Signal  // restarts the timer of Run
-	facts        map[string]string
 	codes        map[wire.RequestCode]func(*call) wire.Reply
 	warmUp       atomic.Pointer[warmUp] // nil outside of one
 
-	files       sync.Mutex // held while a file is written
-	kvFile      Storage
-	settingFile Storage
+	files sync.Mutex // held while a file is written
 
 	mu       sync.RWMutex // guards the fields below
 	routes   routeTable
@@ -120,12 +111,8 @@ func typed[H any](serve func(*call, H) wire.Reply) func(*call) wire.Reply {
 
 // New returns a name server, loading the stored KV table and settings.
 func New(o Options) (*Server, error) {
-	s := &Server{logger: o.Logger, now: o.Now, close: o.Close, facts: o.Facts, kvFile: o.KV, settingFile: o.Settings,
-		routes: newRouteTable(), settings: defaultSettings(), memory: o.Ledgers.Open(budget.Routes), reconfigured: loop.NewSignal()}
-	s.vouches = o.Vouches
-	s.cutOff = o.CutOff
-	s.beforeRoute = o.BeforeRoute
-	s.directAddr = o.DirectAddr
+	s := &Server{o: o, routes: newRouteTable(), settings: defaultSettings(), memory: o.Ledgers.Open(budget.Routes),
+		reconfigured: loop.NewSignal()}
 	if err := s.loadKV(); err != nil {
 		return nil, err
 	}
@@ -149,9 +136,9 @@ func New(o Options) (*Server, error) {
 		wire.RequestGetAllTopicListFromNameServer: s.allTopics,
 		wire.RequestGetTopicsByCluster:            typed(s.topicsByCluster),
 		wire.RequestGetSystemTopicListFromNS:      s.systemTopics,
-		wire.RequestGetUnitTopicList:              s.unitTopics,
-		wire.RequestGetHasUnitSubTopicList:        s.unitSubTopics,
-		wire.RequestGetHasUnitSubUnUnitTopicList:  s.unitSubUnUnitTopics,
+		wire.RequestGetUnitTopicList:              s.topicsByFlag(wire.TopicSysFlagUnit, 0),
+		wire.RequestGetHasUnitSubTopicList:        s.topicsByFlag(wire.TopicSysFlagUnitSub, 0),
+		wire.RequestGetHasUnitSubUnUnitTopicList:  s.topicsByFlag(wire.TopicSysFlagUnitSub, wire.TopicSysFlagUnit),
 		wire.RequestDeleteTopicInNamesrv:          typed(s.deleteTopic),
 		wire.RequestRegisterTopicInNamesrv:        typed(s.registerTopic),
 		wire.RequestUpdateNamesrvConfig:           s.updateConfig,

@@ -29,14 +29,12 @@ func defaultSettings() settings {
 	}
 }
 
-// forbiddenSettings returns the keys that clients must not change, because that would allow writes
+// forbiddenSettings are the keys that clients must not change, because that would allow writes
 // to arbitrary paths.
-func forbiddenSettings() []string {
-	return []string{"configBlackList", "configStorePath", "kvConfigPath", "rocketmqHome"}
-}
+var forbiddenSettings = []string{"configBlackList", "configStorePath", "kvConfigPath", "rocketmqHome"}
 
 func (s *Server) loadSettings(initial map[string]string) error {
-	data, err := s.settingFile.Load(func(data []byte) error {
+	data, err := s.o.Settings.Load(func(data []byte) error {
 		if i := bytes.IndexByte(data, 0); i >= 0 {
 			return fmt.Errorf("the name server's settings file is corrupt, or not a text file: zero byte at offset %d", i)
 		}
@@ -48,7 +46,7 @@ func (s *Server) loadSettings(initial map[string]string) error {
 	values := parseLines(data)
 	maps.Copy(values, initial)
 	if ignored := s.settings.apply(values); ignored != "" {
-		s.logger.Warn("name server settings are invalid or have no effect", "keys", ignored)
+		s.o.Logger.Warn("name server settings are invalid or have no effect", "keys", ignored)
 	}
 	return nil
 }
@@ -104,7 +102,7 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 		return failure(wire.ResponseInvalidParameter, "the settings are longer than 64 KiB")
 	}
 	values := parseLines(c.cmd.Body)
-	for _, key := range forbiddenSettings() {
+	for _, key := range forbiddenSettings {
 		if _, has := values[key]; has {
 			return failure(wire.ResponseNoPermission, "Can not update config in black list.")
 		}
@@ -118,22 +116,22 @@ func (s *Server) updateConfig(c *call) wire.Reply {
 	if ignored := next.apply(values); ignored != "" {
 		// Only warn about these keys, and still succeed. Apache RocketMQ accepts any key, and
 		// scripts rely on that.
-		s.logger.Warn("name server settings are invalid or have no effect", "keys", ignored, "remote", c.remote)
+		s.o.Logger.Warn("name server settings are invalid or have no effect", "keys", ignored, "remote", c.remote)
 		reply.Remark = "these keys are invalid or without effect: " + ignored
 	}
 	if maps.Equal(next, s.settings) {
 		return reply
 	}
 	// A failed save is only a warning. It is usual in containers with a read-only root.
-	if err := s.settingFile.Save(next.text()); err != nil {
-		s.logger.Warn("changed name server settings were not saved", "err", err, "hint", "set kvConfigPath to a writable directory")
+	if err := s.o.Settings.Save(next.text()); err != nil {
+		s.o.Logger.Warn("changed name server settings were not saved", "err", err, "hint", "set kvConfigPath to a writable directory")
 		reply.Remark = strings.TrimSuffix("kept in memory only until the next start: "+err.Error()+"; "+reply.Remark, "; ")
 	}
 	s.mu.Lock()
 	s.settings = next
 	s.mu.Unlock()
 	s.reconfigured.Notify()
-	s.logger.Info("name server settings changed", "settings", next, "remote", c.remote)
+	s.o.Logger.Info("name server settings changed", "settings", next, "remote", c.remote)
 	return reply
 }
 
@@ -144,6 +142,6 @@ func (s *Server) Config() []byte {
 	s.mu.RLock()
 	all := maps.Clone(s.settings)
 	s.mu.RUnlock()
-	maps.Copy(all, s.facts)
+	maps.Copy(all, s.o.Facts)
 	return all.text()
 }

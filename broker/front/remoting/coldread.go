@@ -19,7 +19,7 @@ func (r *pullRequest) Run(*frontend.Worker) frontend.Outcome {
 	if r.MaxBytes == 0 && !r.IsSQL() {
 		s.coldPulls.Add(1)
 	}
-	if forbidden, err := s.fetch.Prepare(&r.Request); err != nil {
+	if forbidden, err := s.o.Fetch.Prepare(&r.Request); err != nil {
 		r.forbidden = forbidden
 		return frontend.Outcome{Err: err}
 	}
@@ -32,7 +32,7 @@ func (r *pullRequest) Run(*frontend.Worker) frontend.Outcome {
 	res := coldResults.Get().(*fetch.Result)
 	r.cold = res
 	r.MaxBytes = r.coldBytes()
-	if err := s.fetch.Scan(&r.Request, store.Blocking, res); err != nil || r.waitsAgain(res) {
+	if err := s.o.Fetch.Scan(&r.Request, store.Blocking, res); err != nil || r.waitsAgain(res) {
 		defer r.releaseCold()
 		return r.notRead(res, err)
 	}
@@ -67,7 +67,7 @@ func (r *pullRequest) releaseCold() {
 }
 
 // coldBytes returns the size of the largest response that a cold reader may build.
-func (r *pullRequest) coldBytes() int { return max(r.MaxBytes, r.conn.server.fetch.BatchBytes()) }
+func (r *pullRequest) coldBytes() int { return max(r.MaxBytes, r.conn.server.o.Fetch.BatchBytes()) }
 
 // notRead returns what follows a scan that has no response.
 func (r *pullRequest) notRead(res *fetch.Result, err error) frontend.Outcome {

@@ -44,7 +44,7 @@ func (c *conn) tryCommit(cmd *wire.Command) bool {
 	}
 	h := wire.EndTransactionRequestHeader{ProducerGroup: decoded.ProducerGroup, TranStateTableOffset: decoded.TranStateTableOffset,
 		CommitLogOffset: decoded.CommitLogOffset, CommitOrRollback: decoded.CommitOrRollback, MsgID: decoded.MsgID}
-	if !s.transactions.TryCommit(&h, call.MayPublish, &c.loop.commit) {
+	if !s.o.Transactions.TryCommit(&h, call.MayPublish, &c.loop.commit) {
 		return false
 	}
 	c.Loop.NoteAppend()

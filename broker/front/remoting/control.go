@@ -86,7 +86,7 @@ func (s *Server) mayWaitForDisk(cmd *wire.Command) bool {
 	field, _ := cmd.GetExt(row.RecordField)
 	offset, _ := strconv.ParseInt(string(field), 10, 64) // the processor rejects a malformed offset
 	phy := message.PhyOffset(offset)
-	return !s.store.IsHot(phy) || !s.store.CommitLog().IsResident(phy, phy+1)
+	return !s.o.Store.IsHot(phy) || !s.o.Store.CommitLog().IsResident(phy, phy+1)
 }
 
 // End implements frontend.Job. It always has an error, since Run responds by itself.
@@ -111,8 +111,8 @@ func (j *controlJob) Run(worker *frontend.Worker) frontend.Outcome {
 func (s *Server) stateOf(worker *frontend.Worker) *workerState {
 	if worker.State == nil {
 		w := new(workerState)
-		if s.produce != nil {
-			w.batch = s.produce.NewBatch()
+		if s.o.Produce != nil {
+			w.batch = s.o.Produce.NewBatch()
 		}
 		worker.State = w
 	}
@@ -132,10 +132,10 @@ func (s *Server) forget(c *frontend.Conn) {
 	// If the connection has only moved, its orderly consumer is still there, and keeps its queue
 	// locks.
 	if !c.Moved {
-		s.locks.ConnClosed(c.ID)
+		s.o.Locks.ConnClosed(c.ID)
 	}
 	s.relay.ConnClosed(c.Net.Ref)
-	s.clients.ConnClosed(c.ID)
+	s.o.Clients.ConnClosed(c.ID)
 }
 
 // clipRemark bounds a remark, which may quote the request.
@@ -272,7 +272,7 @@ func (c *controlCall) process(from sender) {
 		s.countCall(code, stats.Call{Response: int32(c.reply.Code), Oneway: from.oneway}, time.Since(since))
 	}
 	if code.Row().Has(wire.DeletesQueues) {
-		s.polls.WakeDeleted()
+		s.o.Polls.WakeDeleted()
 	}
 }
 

@@ -31,12 +31,13 @@ type testLoop struct {
 
 func newTestLoop(t testing.TB) *testLoop {
 	p := brokertest.Open(t, faultfs.New(), "mappedFileSizeCommitLog=8388608")
-	s := &Server{config: config.NewLive(p.Config, nil), gate: p.Engine.Gate(), storeHost: brokertest.Host}
-	s.produce = produce.New(produce.Options{
+	s := &Server{o: Options{StoreHost: brokertest.Host}, gate: p.Engine.Gate()}
+	s.o.Config = config.NewLive(p.Config, nil)
+	s.o.Produce = produce.New(produce.Options{
 		Config: p.Config, Store: p.Store, Engine: p.Engine, Topics: p.Topics, Groups: p.Groups, Locks: p.Locks, Stats: p.Stats,
 		StoreHost: brokertest.Host,
 	})
-	s.fetch = fetch.New(fetch.Options{
+	s.o.Fetch = fetch.New(fetch.Options{
 		Config: p.Config, Store: p.Store, Topics: p.Topics, Groups: p.Groups, Clients: p.Clients, Offsets: p.Offsets,
 		Pulled: offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions)), Polls: p.Polls, Stats: p.Stats,
 		MemoryBytes: 1 << 30,
@@ -45,7 +46,7 @@ func newTestLoop(t testing.TB) *testLoop {
 	if err := ports.Prepare(gateway.Ports{Broker: "127.0.0.1:0"}); err != nil {
 		t.Fatal(err)
 	}
-	s.front = frontend.New(frontend.Options{Config: s.config, Net: ports.Net(), Engine: p.Engine, Produce: s.produce})
+	s.front = frontend.New(frontend.Options{Config: s.o.Config, Net: ports.Net(), Engine: p.Engine, Produce: s.o.Produce})
 	ls := &loopState{Loop: s.front.Loops()[0]}
 	c := &conn{Conn: &frontend.Conn{Net: new(netio.Conn), Loop: ls.Loop, Host: brokertest.Host}, server: s, loop: ls}
 	return &testLoop{Server: s, parts: p, conn: c}
@@ -65,7 +66,7 @@ func (l *testLoop) sendFrame(t testing.TB, frame []byte) {
 	c.Committed(replyTo(&l.command), 0)
 	ls.Batch.Reset()
 	l.parts.Engine.WakeDispatcher()
-	if l.produce.Stats().Failed > 0 {
+	if l.o.Produce.Stats().Failed > 0 {
 		t.Fatalf("rejected: %q", c.Net.Out)
 	}
 }
@@ -102,10 +103,10 @@ func BenchmarkPullAssembly(b *testing.B) {
 	l.parts.WaitDispatched(b)
 	h, r, res := brokertest.PullHeader("T", 0, 0, "TagA"), &pullRequest{conn: l.conn, enc: wire.EncodingBinary}, new(fetch.Result)
 	for b.Loop() {
-		if _, err := l.fetch.Accept(h, false, &r.Request); err != nil {
+		if _, err := l.o.Fetch.Accept(h, false, &r.Request); err != nil {
 			b.Fatal(err)
 		}
-		if err := l.fetch.Scan(&r.Request, store.NonBlocking, res); err != nil || res.Messages != 32 {
+		if err := l.o.Fetch.Scan(&r.Request, store.NonBlocking, res); err != nil || res.Messages != 32 {
 			b.Fatal(res.Messages, err)
 		}
 		l.conn.Net.Out = l.conn.Net.Out[:0]

@@ -141,12 +141,10 @@ func decodeForMaster[H any](s *Server, cmd *wire.Command, header *H) *wire.Error
 // recycle keeps r for another request, with the capacity of its result.
 func (st *popState) recycle(r *popRequest) {
 	r.Result.Release()
-	if len(st.free) < freePopsMax {
-		r.Request = pop.Request{}
-		r.conn = nil
-		r.Principal = acl.Principal{}
-		st.free = append(st.free, r)
-	}
+	r.Request = pop.Request{}
+	r.conn = nil
+	r.Principal = acl.Principal{}
+	st.free.Put(r, freePopsMax)
 }
 
 // Ready implements frontend.Consumer.
@@ -291,7 +289,7 @@ func (r *popRequest) recordOf(m *pop.Message, start message.QueueOffset) []byte 
 	}
 	record.Properties = message.AppendProperty(message.AppendPropertiesWithout(nil, v.Properties, message.PropertyPopCK),
 		message.PropertyPopCK, fmt.Sprintf("%d %d %d %d %d %s %d %d", start, h.PopTime, h.Invisible, reviveQueue(h.Ordered), h.Retry,
-			r.conn.server.config.Get().BrokerName, h.QueueID, h.Offset))
+			r.conn.server.o.Config.Get().BrokerName, h.QueueID, h.Offset))
 	if len(record.Properties) > message.PropertiesBytesMax {
 		// There is no room for POP_CK, so send the record as it is stored. The client can still
 		// recognize a retry by its topic.

@@ -91,7 +91,7 @@ func (c *conn) handleOf(a *wire.AckMessageRequestHeader) (topic string, h pop.Ha
 			return "", h, err
 		}
 	}
-	t := s.topics.Find(a.Topic)
+	t := s.o.Topics.Find(a.Topic)
 	if t == nil {
 		return "", h, wire.NewError(wire.ResponseTopicNotExist,
 			"topic["+names.Quote(a.Topic)+"] not exist, apply first please! \n"+topics.Hint)
@@ -100,7 +100,7 @@ func (c *conn) handleOf(a *wire.AckMessageRequestHeader) (topic string, h pop.Ha
 	// A liteTopic field alone does not make this an ack in a lite topic. An ordinary group receives
 	// the messages of lite topics too, through the parent's queues, and its client may repeat the
 	// name here. So also check that the group is bound to this parent.
-	if ok && a.LiteTopic != "" && s.groups.Find(a.ConsumerGroup).LiteParent() == a.Topic {
+	if ok && a.LiteTopic != "" && s.o.Groups.Find(a.ConsumerGroup).LiteParent() == a.Topic {
 		h, rejection = liteHandleOf(a, h)
 		return topic, h, rejection
 	}
@@ -109,7 +109,7 @@ func (c *conn) handleOf(a *wire.AckMessageRequestHeader) (topic string, h pop.Ha
 			fmt.Sprintf("queueId[%d] is illegal, topic:[%s] topicConfig.readQueueNums:[%d]", a.QueueID, a.Topic, queues))
 	}
 	var lowest, end message.QueueOffset
-	if q := s.store.LookupQueue(t.NameBytes(), message.QueueID(a.QueueID)); q != nil {
+	if q := s.o.Store.LookupQueue(t.NameBytes(), message.QueueID(a.QueueID)); q != nil {
 		lowest, end = q.First(), q.Max()
 	}
 	// An offset below lowest is accepted: retention may have deleted a message that is still in

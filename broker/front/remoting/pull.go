@@ -52,7 +52,7 @@ func (c *conn) pull(cmd *wire.Command) {
 	r.Account = ls.call.UserAccount()
 	r.Conn = c.ID
 	r.Restricted = c.server.access != nil && ls.call.IsRestricted()
-	forbidden, err := c.server.fetch.Accept(&ls.pullHeader, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
+	forbidden, err := c.server.o.Fetch.Accept(&ls.pullHeader, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
 	r.forbidden = forbidden
 	if err == nil {
 		ls.count[countPulls]++
@@ -79,7 +79,7 @@ func (r *pullRequest) Try() frontend.Outcome {
 		return r.writeCold()
 	}
 	if r.wasTried {
-		if forbidden, err := c.server.fetch.Revalidate(&r.Request); err != nil {
+		if forbidden, err := c.server.o.Fetch.Revalidate(&r.Request); err != nil {
 			r.forbidden = forbidden
 			return frontend.Outcome{Err: err}
 		}
@@ -88,7 +88,7 @@ func (r *pullRequest) Try() frontend.Outcome {
 	if c.Net.IsBackedUp() {
 		return frontend.Outcome{Next: frontend.AwaitsRoom}
 	}
-	if c.server.quotas.Version() != 0 {
+	if c.server.o.Quotas.Version() != 0 {
 		if outcome, passes := r.awaitQuota(); !passes {
 			return outcome
 		}
@@ -96,10 +96,10 @@ func (r *pullRequest) Try() frontend.Outcome {
 
 	res := &c.loop.pullResult
 	defer res.Release()
-	switch err := c.server.fetch.Scan(&r.Request, store.NonBlocking, res); {
+	switch err := c.server.o.Fetch.Scan(&r.Request, store.NonBlocking, res); {
 	case err != nil:
 		r.front.Lane = frontend.LaneReads
-		if c.server.fetch.IsRecent(&r.Request, res) {
+		if c.server.o.Fetch.IsRecent(&r.Request, res) {
 			r.front.Lane = frontend.LaneRecentReads
 		}
 		return frontend.Outcome{Next: frontend.NeedsReader, Bytes: r.coldBytes()}
@@ -125,7 +125,7 @@ func (r *pullRequest) Try() frontend.Outcome {
 }
 
 func (r *pullRequest) meters() quota.Meters {
-	return r.conn.server.quotas.Find(quota.Consume, r.Account, r.Topic())
+	return r.conn.server.o.Quotas.Find(quota.Consume, r.Account, r.Topic())
 }
 
 // awaitQuota holds a pull until it may read. An empty response would make a client that does not
@@ -168,7 +168,7 @@ func (r *pullRequest) Hold(awaits frontend.Step) *wire.Error {
 		r.stopDiskWait = nil
 		r.held.Wake = wakePull
 		r.held.Owner = r
-		if isParked := c.server.fetch.Park(&r.Request, &r.held); !isParked {
+		if isParked := c.server.o.Fetch.Park(&r.Request, &r.held); !isParked {
 			r.front.Wake() // the queue has grown since the scan
 		}
 	}
@@ -182,7 +182,7 @@ func (r *pullRequest) Unpark() bool {
 	if r.stopDiskWait != nil {
 		return r.stopDiskWait()
 	}
-	return r.conn.server.polls.Remove(&r.held)
+	return r.conn.server.o.Polls.Remove(&r.held)
 }
 
 // Cancelling implements frontend.Reader. A pull takes nothing from other consumers, so it may
@@ -244,14 +244,12 @@ func (r *pullRequest) End(err *wire.Error) {
 	}
 	r.releaseCold()
 	*r = pullRequest{}
-	if len(ls.freePulls) < freePullsMax {
-		ls.freePulls = append(ls.freePulls, r)
-	}
+	ls.freePulls.Put(r, freePullsMax)
 }
 
 // hot: 0 allocs.
 func (r *pullRequest) chargeQuota(res *fetch.Result) {
-	if res.Messages > 0 && !r.wasCharged && r.conn.server.quotas.Version() != 0 {
+	if res.Messages > 0 && !r.wasCharged && r.conn.server.o.Quotas.Version() != 0 {
 		r.wasCharged = true
 		meters := r.meters()
 		meters.Charge(res.Messages, res.Bytes)
@@ -287,7 +285,7 @@ func (r *pullRequest) waitsAgain(res *fetch.Result) bool {
 //
 // hot: 0 allocs.
 func (c *conn) writePull(r *pullRequest, res *fetch.Result) {
-	c.server.fetch.Delivered(&r.Request, res)
+	c.server.o.Fetch.Delivered(&r.Request, res)
 	c.loop.countPull(res.Messages, res.Bytes)
 	if isBehind := int64(res.Max-res.Next) > int64(r.Count); isBehind {
 		c.Net.NoteBacklog()

@@ -23,9 +23,7 @@ type pendingReply struct {
 	server  *Server
 	record  store.Message
 	queueID message.QueueID
-	enc     wire.Encoding
-	opaque  int32
-	oneway  bool
+	to      sender
 	done    func(frame *buffer.Buffer)
 }
 
@@ -61,8 +59,7 @@ func (s *Server) sendReply(
 		return s.appendSendError(nil, from.enc, from.opaque,
 			wire.NewError(wire.ResponseMessageIllegal, "a reply cannot be delayed, transactional or a dead letter"))
 	}
-	reply := &pendingReply{server: s, record: p.Records[0], queueID: p.QueueID, enc: from.enc, opaque: from.opaque,
-		oneway: from.oneway, done: later()}
+	reply := &pendingReply{server: s, record: p.Records[0], queueID: p.QueueID, to: *from, done: later()}
 	m := &reply.record
 	m.Body = bytes.Clone(m.Body)
 	var properties message.PropertyMap
@@ -74,7 +71,7 @@ func (s *Server) sendReply(
 		reply.pushed(wire.ResponseSystemError, "reply message properties["+message.PropertyReplyToClient+"] is null")
 		return nil
 	}
-	requester, ok := s.clients.FindProducer(to)
+	requester, ok := s.o.Clients.FindProducer(to)
 	if !ok || !s.takesReplies(&requester, h.Topic) {
 		reply.pushed(wire.ResponseSystemError, "push reply message fail, channel of <"+to+"> not found.")
 		return nil
@@ -87,7 +84,7 @@ func (s *Server) sendReply(
 		DefaultTopicQueueNums: h.DefaultTopicQueueNums, QueueID: int32(p.QueueID), SysFlag: h.SysFlag,
 		BornTimestamp: h.BornTimestamp, Flag: h.Flag,
 		Properties: string(properties.AppendTo(nil)), ReconsumeTimes: h.ReconsumeTimes, UnitMode: h.UnitMode, BornHost: c.Host.String(),
-		StoreHost: s.storeHost.String(), StoreTimestamp: int64(s.now())}
+		StoreHost: s.o.StoreHost.String(), StoreTimestamp: int64(s.now())}
 	answered := func(a *relay.Response, err error) {
 		switch {
 		case errors.Is(err, relay.ErrLimit):
@@ -106,7 +103,7 @@ func (s *Server) sendReply(
 // all replies to the cluster's reply topic, on which a requester needs no permission. With any
 // other, Pub on a topic of one's own would be enough to reach every client.
 func (s *Server) takesReplies(requester *clients.Client, topic []byte) bool {
-	return string(topic) == s.config.Get().BrokerClusterName+wire.ReplySuffix || requester.Access.MayConsume(acl.Topic(topic))
+	return string(topic) == s.o.Config.Get().BrokerClusterName+wire.ReplySuffix || requester.Access.MayConsume(acl.Topic(topic))
 }
 
 // notForReplies are the properties that Apache RocketMQ rewrites for sends but not for replies.
@@ -137,20 +134,20 @@ func (r *pendingReply) pushed(code wire.ResponseCode, failure string) {
 	}
 	response := wire.SendMessageResponse{MsgID: []byte("0"), QueueID: int32(r.queueID), Region: s.region(), TraceOn: s.traceOn()}
 	finish := func() {
-		if r.oneway {
+		if r.to.oneway {
 			r.done(nil)
 			return
 		}
 		buf := buffer.Get(512)
-		buf.B = wire.AppendSendResponse(buf.B, r.enc, r.opaque, code, failure, &response)
+		buf.B = wire.AppendSendResponse(buf.B, r.to.enc, r.to.opaque, code, failure, &response)
 		r.done(buf)
 	}
-	if !s.config.Get().StoreReplyMessageEnable {
+	if !s.o.Config.Get().StoreReplyMessageEnable {
 		finish()
 		return
 	}
 	batch := []store.Message{r.record}
-	end, err := s.produce.Append(batch)
+	end, err := s.o.Produce.Append(batch)
 	if err == nil {
 		err = batch[0].Err
 	}
@@ -160,7 +157,7 @@ func (r *pendingReply) pushed(code wire.ResponseCode, failure string) {
 		return
 	}
 	response.MsgID = nil
-	response.StoreHost = s.storeHost
+	response.StoreHost = s.o.StoreHost
 	response.PhyOffsets = []message.PhyOffset{batch[0].PhyOffset}
 	response.QueueOffset = int64(batch[0].QueueOffset)
 	if s.gate.Immediate() {
@@ -170,7 +167,7 @@ func (r *pendingReply) pushed(code wire.ResponseCode, failure string) {
 	// Wait for the sync on a goroutine, because pushed runs in a callback of package relay, which
 	// must not block.
 	go func() {
-		if err := s.produce.Await(end); err != nil {
+		if err := s.o.Produce.Await(end); err != nil {
 			s.logger.Warn("syncing a reply message failed", "topic", string(r.record.Topic), "err", err)
 		}
 		finish()

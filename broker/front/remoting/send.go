@@ -147,7 +147,7 @@ func (s *Server) appendSendResponse(dst []byte, c *sendCodec, to *sender, r *pro
 	for i := range r.Records {
 		h.PhyOffsets = append(h.PhyOffsets, r.Records[i].PhyOffset)
 	}
-	h.StoreHost = s.storeHost
+	h.StoreHost = s.o.StoreHost
 	h.Region = s.region()
 	h.TraceOn = s.traceOn()
 	h.QueueID = int32(r.QueueID)
@@ -173,5 +173,5 @@ func (s *Server) appendSendError(dst []byte, enc wire.Encoding, opaque int32, er
 	return wire.AppendResponse(dst, enc, opaque, err.Code, err.Remark, sendErrorHeader{s.region(), s.traceOn()}, nil)
 }
 
-func (s *Server) region() string  { return s.config.Get().RegionId }
-func (s *Server) traceOn() string { return strconv.FormatBool(s.config.Get().TraceOn) }
+func (s *Server) region() string  { return s.o.Config.Get().RegionId }
+func (s *Server) traceOn() string { return strconv.FormatBool(s.o.Config.Get().TraceOn) }

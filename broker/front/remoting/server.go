@@ -27,18 +27,10 @@ import (
 	"peregrine/broker/produce"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/acl"
-	"peregrine/broker/tables/clients"
-	"peregrine/broker/tables/groups"
-	"peregrine/broker/tables/locks"
-	"peregrine/broker/tables/quota"
-	"peregrine/broker/tables/topics"
-	"peregrine/broker/transaction"
 	"peregrine/internal/buffer"
-	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/netio"
-	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -77,24 +69,12 @@ type Server struct {
 	namesrv Nameserver
 
 	// The rest is unset without a broker.
-	config    *config.Live
-	storeHost message.Host
-	now       func() message.Millis // the wall clock
-	isMaster  func() bool
-	store     *store.Store
-	gate      *engine.Gate
-	produce   *produce.Service
-	fetch     *fetch.Service
-	polls     *longpoll.Table
-	topics    *topics.Table
-	groups    *groups.Table
-	clients   *clients.Registry
-	locks     *locks.Table
-	quotas    *quota.Table
-	calls     *stats.Calls
-	filters   *filter.Cache // of pops
-
-	transactions *transaction.Service
+	o        Options
+	now      func() message.Millis // the wall clock
+	isMaster func() bool
+	gate     *engine.Gate
+	calls    *stats.Calls
+	filters  *filter.Cache // of pops
 
 	processors map[wire.RequestCode]processor.Processor
 	rates      *processor.Rates
@@ -106,25 +86,14 @@ type Server struct {
 // New makes front serve the Remoting ports of a broker. Stopping front ends the server.
 func New(front *frontend.Server, o Options) *Server {
 	s := newServer(front, o.Nameserver, o.Access, o.Logger)
-	s.config = o.Config
-	s.storeHost = o.StoreHost
+	s.o = o
 	s.now = o.Store.Now
 	s.isMaster = o.Replication.IsMaster
-	s.store = o.Store
 	s.gate = o.Engine.Gate()
-	s.produce = o.Produce
-	s.fetch = o.Fetch
-	s.polls = o.Polls
-	s.topics = o.Topics
-	s.groups = o.Groups
-	s.clients = o.Clients
-	s.locks = o.Locks
-	s.quotas = o.Quotas
-	s.transactions = o.Transactions
 	s.calls = &o.Stats.Calls
 	s.filters = filter.NewCache()
 	s.rates = processor.NewRates(func() processor.Counters { return s.rateCounters(o.Timers.Stats()) })
-	s.processors = processor.Processors(s.completeDeps(o))
+	s.processors = processor.Processors(s.completeDeps())
 	for _, ls := range s.loops {
 		ls.sendTime = s.calls.Shard(stats.Call{Request: "SEND_MESSAGE_V2"})
 	}
@@ -153,14 +122,14 @@ func newServer(front *frontend.Server, names Nameserver, access *acl.Table, logg
 	return s
 }
 
-func (s *Server) completeDeps(o Options) processor.Deps {
-	d := o.Deps
+func (s *Server) completeDeps() processor.Deps {
+	d := s.o.Deps
 	d.Relay = s.relay
 	d.Rates = s.rates
 	d.Retries = &s.retries
-	d.Engine = o.Engine
-	d.Produce = s.produce
-	d.Fetch = s.fetch
+	d.Engine = s.o.Engine
+	d.Produce = s.o.Produce
+	d.Fetch = s.o.Fetch
 	d.Now = s.now
 	d.SteadyNow = message.SteadyNow
 	d.AppendTimes = func() stagetime.Times { return s.front.Stats().AppendTimes }

@@ -57,7 +57,7 @@ func (s *Server) total(kind int) (sum uint64) {
 func (s *Server) SampleRates() { s.rates.Sample(s.now()) }
 
 func (s *Server) rateCounters(timers timer.Stats) processor.Counters {
-	p := s.produce.Stats()
+	p := s.o.Produce.Stats()
 	return processor.Counters{
 		Puts:            p.Stored,
 		PutBytes:        p.StoredBytes,
@@ -66,7 +66,7 @@ func (s *Server) rateCounters(timers timer.Stats) processor.Counters {
 		GetsFound:       s.total(countPullsFound),
 		GetsMissed:      s.total(countPullsMissed),
 		Gets:            s.total(countPulled),
-		UserGets:        s.fetch.UserDelivered(),
+		UserGets:        s.o.Fetch.UserDelivered(),
 		TimersEnqueued:  timers.Enqueued,
 		TimersDelivered: timers.Delivered,
 	}
