@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -54,12 +55,12 @@ func (l *loader) setting(key string, c *Config) Setting {
 	if s, ok := l.settings[key]; ok {
 		return s
 	}
-	for _, k := range l.keys {
-		if k.Name == key {
-			return Setting{Key: key, Value: k.Get(c)}
-		}
-	}
-	panic("BUG: no key " + key)
+	return Setting{Key: key, Value: l.key(key).Get(c)}
+}
+
+// key returns the element of l.keys with this name, which must exist.
+func (l *loader) key(name string) *Key {
+	return &l.keys[slices.IndexFunc(l.keys, func(k Key) bool { return k.Name == name })]
 }
 
 func (l *loader) checkIdentity(c *Config) {

@@ -35,15 +35,9 @@ var devDefaults = map[string]string{
 
 func (l *loader) applyDevDefaults(c *Config, env func(string) string) {
 	for _, k := range l.keys {
-		text, differs := devDefaults[k.Name]
-		if _, set := l.settings[k.Name]; set || !differs {
-			continue
+		if text, differs := devDefaults[k.Name]; differs && !l.isSet(k.Name) {
+			k.setDefault(c, text)
 		}
-		value, _, err := k.parse(text)
-		if err != nil {
-			panic("BUG: development default of " + k.Name + ": " + err.Error())
-		}
-		k.set(c, value)
 	}
 	if l.inImage && !l.isSet("bindAddress") {
 		c.BindAddress = "0.0.0.0" // a published port does not reach the container's loopback

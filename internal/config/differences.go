@@ -16,8 +16,7 @@ func (l *loader) warnOfDifference(table []difference, s Setting) (warned bool) {
 				continue
 			}
 			// Hide the value in the warning, because it may be a secret.
-			s.Value = "…"
-			l.warn(s, "ignored: "+d.instead)
+			l.warn(s.withoutValue(), "ignored: "+d.instead)
 			return true
 		}
 	}

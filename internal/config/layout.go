@@ -132,8 +132,7 @@ func (l *loader) readJavaProperties(env func(string) string) {
 			l.warn(s, "has no effect; set the variable TZ")
 		default:
 			// Hide the value in the warning, because it may be a secret.
-			s.Value = "…"
-			l.warn(s, "has no effect; if it has a key, set that in the configuration file")
+			l.warn(s.withoutValue(), "has no effect; if it has a key, set that in the configuration file")
 		}
 	}
 }

@@ -85,7 +85,7 @@ func (l *loader) reject(key string, c *Config, reason string) {
 		l.fail(s, reason)
 		return
 	}
-	k := l.keys[slices.IndexFunc(l.keys, func(k Key) bool { return k.Name == key })]
+	k := l.key(key)
 	k.set(c, k.Default)
 	l.warn(s, fmt.Sprintf("%s; using the default %q", reason, k.Default))
 }

@@ -165,7 +165,7 @@ func (l *Live) Configured(key string, file []byte) (value string, isStated bool)
 
 // KeyNamed returns the key with a canonical name, if there is one.
 func KeyNamed(name string) (Key, bool) {
-	keys := Keys()
+	keys := parsedKeys()
 	if i := slices.IndexFunc(keys, func(k Key) bool { return k.Name == name }); i >= 0 {
 		return keys[i], true
 	}
@@ -201,16 +201,14 @@ func ScopeOf(key string) Scope {
 // changed validates settings and returns a copy of old with them applied.
 func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Change, error) {
 	load := newLoader()
-	keys := map[string]Key{}
 	for _, k := range load.keys {
-		keys[k.Name] = k
 		load.settings[k.Name] = Setting{Key: k.Name, Value: k.Get(old)}
 	}
 	var errs []error
 	values := map[string]string{}
 	for _, written := range slices.Sorted(maps.Keys(settings)) {
 		name, _ := canonicalName(written)
-		k, known := keys[name]
+		k, known := KeyNamed(name)
 		switch _, twice := values[name]; {
 		case !known:
 			errs = append(errs, errors.New(load.whyUnknown(written)))
@@ -229,9 +227,8 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 	built.ownHost = old.ownHost
 	load.check(built)
 	for _, err := range load.errs {
-		var wrong *Error
 		// The other keys were validated at startup.
-		if errors.As(err, &wrong) {
+		if wrong, ok := errors.AsType[*Error](err); ok {
 			if _, mine := values[wrong.Key]; mine {
 				errs = append(errs, fmt.Errorf("%s=%s: %s", wrong.Key, shorten(wrong.Value), wrong.Reason))
 			}
@@ -243,7 +240,7 @@ func (l *Live) changed(old *Config, settings map[string]string) (*Config, []Chan
 	next := *old
 	var changes []Change
 	for _, name := range slices.Sorted(maps.Keys(values)) {
-		k := keys[name]
+		k := load.key(name)
 		k.copyTo(&next, built)
 		changes = append(changes, Change{Key: name, From: k.Get(old), To: k.Get(&next), Note: l.note(name, load.report.Warnings)})
 	}

@@ -304,17 +304,14 @@ func (l *loader) reportIgnored(s Setting) {
 	if suggestion == "" && len(l.report.Unknown) < suggestMax {
 		suggestion = suggest(s.Key, slices.Sorted(maps.Keys(l.reasons)))
 	}
-	if strings.HasPrefix(strings.ToLower(s.Key), "peregrine.") {
-		reason := "no such key"
-		if suggestion != "" {
-			reason += "; did you mean " + suggestion + "?"
-		}
-		l.fail(s, reason)
-		return
-	}
-	text := ""
+	reason, text := "no such key", ""
 	if suggestion != "" {
 		text = "did you mean " + suggestion + "?"
+		reason += "; " + text
+	}
+	if strings.HasPrefix(strings.ToLower(s.Key), "peregrine.") {
+		l.fail(s, reason)
+		return
 	}
 	l.report.Unknown = append(l.report.Unknown, Remark{s, text})
 }
@@ -325,11 +322,7 @@ func (l *loader) build() *Config {
 	for _, k := range l.keys {
 		s, set := l.settings[k.Name]
 		if !set {
-			value, _, err := k.parse(k.Default)
-			if err != nil {
-				panic("BUG: default of " + k.Name + ": " + err.Error())
-			}
-			k.set(c, value)
+			k.setDefault(c, k.Default)
 			continue
 		}
 		l.report.Origins[k.Name] = s.Origin
@@ -364,7 +357,8 @@ func (l *loader) build() *Config {
 			value = value == false
 		}
 		if text := fmt.Sprint(value); k.Only != nil && !slices.Contains(k.Only, text) {
-			l.fail(s, fmt.Sprintf("%s; remove the line or set %s", k.Why, onlyText(k)))
+			choices := strings.Join(k.Only, " or "+k.Name+"=")
+			l.fail(s, fmt.Sprintf("%s; remove the line or set %s=%s", k.Why, k.Name, choices))
 			continue
 		}
 		k.set(c, value)
@@ -373,12 +367,4 @@ func (l *loader) build() *Config {
 		}
 	}
 	return c
-}
-
-func onlyText(k Key) string {
-	choices := make([]string, 0, len(k.Only))
-	for _, v := range k.Only {
-		choices = append(choices, k.Name+"="+v)
-	}
-	return strings.Join(choices, " or ")
 }

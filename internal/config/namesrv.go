@@ -28,16 +28,9 @@ const NamesrvHTTP = "127.0.0.1:9880"
 func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, error)) (*Config, map[string]string, Report, error) {
 	l := newLoader()
 	l.namesrv = map[string]string{}
-	for i, k := range l.keys {
-		switch k.Name {
-		case "listenPort":
-			l.keys[i].Default = strconv.Itoa(defaultNamesrvPort)
-		case "peregrine.http":
-			l.keys[i].Default = NamesrvHTTP
-		case "peregrine.namesrvListen":
-			l.keys[i].Default = Off
-		}
-	}
+	l.key("listenPort").Default = strconv.Itoa(defaultNamesrvPort)
+	l.key("peregrine.http").Default = NamesrvHTTP
+	l.key("peregrine.namesrvListen").Default = Off
 	l.report.File = path
 	if path != "" {
 		l.readFile(path, readFile)
@@ -70,8 +63,7 @@ func (l *loader) divert(name string, s Setting) bool {
 	}
 	if l.isProxy && !slices.Contains(standaloneProxyKeys, name) && !isTLSKey(name) {
 		// Hide the value in the warning, because it may be a secret.
-		s.Value = "…"
-		l.warn(s, "has no effect in a proxy; the brokers decide, so set it in the broker.conf of each")
+		l.warn(s.withoutValue(), "has no effect in a proxy; the brokers decide, so set it in the broker.conf of each")
 		return true
 	}
 	if l.namesrv == nil || slices.Contains(namesrvKeys, name) || isTLSKey(name) {
@@ -85,12 +77,5 @@ func (l *loader) divert(name string, s Setting) bool {
 // its own key=value lines, in sorted order.
 func (c *Config) WriteNamesrv(w io.Writer, own []byte) error {
 	lines := slices.Collect(strings.Lines(string(own)))
-	for _, k := range Keys() {
-		if slices.Contains(namesrvKeys, k.Name) || isTLSKey(k.Name) {
-			lines = append(lines, k.Name+"="+EscapeValue(k.Get(c))+"\n")
-		}
-	}
-	slices.Sort(lines)
-	_, err := io.WriteString(w, strings.Join(slices.Compact(lines), ""))
-	return err
+	return c.writeKeys(w, lines, func(k Key) bool { return slices.Contains(namesrvKeys, k.Name) || isTLSKey(k.Name) })
 }

@@ -10,14 +10,18 @@ import (
 
 // Write prints the configuration as sorted key=value lines that both Load and Java can parse.
 func (c *Config) Write(w io.Writer, importantOnly bool) error {
-	var lines []string
+	return c.writeKeys(w, nil, func(k Key) bool { return k.Important || !importantOnly })
+}
+
+// writeKeys writes the given lines and a line for each wanted key, sorted and without repetitions.
+func (c *Config) writeKeys(w io.Writer, lines []string, isWanted func(Key) bool) error {
 	for _, k := range Keys() {
-		if k.Important || !importantOnly {
+		if isWanted(k) {
 			lines = append(lines, k.Name+"="+EscapeValue(k.Get(c))+"\n")
 		}
 	}
 	slices.Sort(lines)
-	_, err := io.WriteString(w, strings.Join(lines, ""))
+	_, err := io.WriteString(w, strings.Join(slices.Compact(lines), ""))
 	return err
 }
 

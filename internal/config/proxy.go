@@ -262,14 +262,8 @@ var standaloneProxyKeys = slices.Concat([]string{
 func (args Arguments) LoadProxy(env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {
 	l := newLoader()
 	l.isProxy = true
-	for i, k := range l.keys {
-		switch k.Name {
-		case "peregrine.http":
-			l.keys[i].Default = ProxyHTTP
-		case "peregrine.namesrvListen":
-			l.keys[i].Default = Off
-		}
-	}
+	l.key("peregrine.http").Default = ProxyHTTP
+	l.key("peregrine.namesrvListen").Default = Off
 	c, report, err := l.load(args, env, readFile)
 	switch {
 	case err != nil:

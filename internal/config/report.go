@@ -123,8 +123,7 @@ type Report struct {
 
 // Lines returns the messages to log at startup.
 func (r *Report) Lines() []string {
-	var lines []string
-	lines = append(lines, r.Notes...)
+	lines := slices.Clone(r.Notes)
 	for _, w := range r.Warnings {
 		lines = append(lines, w.String())
 	}

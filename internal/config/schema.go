@@ -39,15 +39,10 @@ type Key struct {
 	index []int // of the field in Config
 }
 
-// unsupportedReason returns the explanation for a why tag.
-func unsupportedReason(tag string) string {
-	switch tag {
-	case "acting":
-		return "a slave cannot act as master; use enableControllerMode for failover"
-	case "duplication":
-		return "external replication is not supported"
-	}
-	return ""
+// unsupportedReasons has the explanation for each why tag.
+var unsupportedReasons = map[string]string{
+	"acting":      "a slave cannot act as master; use enableControllerMode for failover",
+	"duplication": "external replication is not supported",
 }
 
 // Keys returns all keys that have a field, in the order of the fields. The caller owns the returned
@@ -57,28 +52,20 @@ func Keys() []Key { return slices.Clone(parsedKeys()) }
 // parsedKeys parses the tags only once, because that takes most of the time of loading a
 // configuration.
 var parsedKeys = sync.OnceValue(func() (keys []Key) {
-	collectKeys(reflect.TypeFor[Config](), nil, &keys)
+	for _, f := range reflect.VisibleFields(reflect.TypeFor[Config]()) {
+		if name, ok := f.Tag.Lookup("key"); ok {
+			keys = append(keys, keyOf(name, f))
+		}
+	}
 	return keys
 })
 
-func collectKeys(t reflect.Type, at []int, keys *[]Key) {
-	for i := range t.NumField() {
-		f := t.Field(i)
-		index := append(at[:len(at):len(at)], i)
-		if f.Anonymous {
-			collectKeys(f.Type, index, keys)
-		} else if name, ok := f.Tag.Lookup("key"); ok {
-			*keys = append(*keys, keyOf(name, f, index))
-		}
-	}
-}
-
 // keyOf parses a field's tags, which TestTagsAreValid validates.
-func keyOf(name string, f reflect.StructField, index []int) Key {
+func keyOf(name string, f reflect.StructField) Key {
 	k := Key{
-		Name: name, Default: f.Tag.Get("default"), Unit: f.Tag.Get("unit"), Why: unsupportedReason(f.Tag.Get("why")),
+		Name: name, Default: f.Tag.Get("default"), Unit: f.Tag.Get("unit"), Why: unsupportedReasons[f.Tag.Get("why")],
 		Pending: f.Tag.Get("pending"), Reload: f.Tag.Get("reload") == "yes", Important: f.Tag.Get("important") == "yes",
-		Guard: f.Tag.Get("guard") == "yes", Doc: f.Tag.Get("doc"), index: index,
+		Guard: f.Tag.Get("guard") == "yes", Doc: f.Tag.Get("doc"), index: f.Index,
 	}
 	if values, ok := f.Tag.Lookup("values"); ok {
 		k.Values = strings.Split(values, "|")
@@ -154,15 +141,12 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 			return int64(Auto), "", nil
 		}
 		n, err := strconv.ParseInt(text, 10, 64)
-		if err != nil {
+		clamped := min(max(n, k.Min), k.Max)
+		if err != nil || (clamped != n && !k.Clamped) {
 			return nil, "", fmt.Errorf("expected %s", k.Expect())
 		}
-		if k.Clamped && (n < k.Min || n > k.Max) {
-			moved := min(max(n, k.Min), k.Max)
-			return moved, k.clampWarning(moved), nil
-		}
-		if n < k.Min || n > k.Max {
-			return nil, "", fmt.Errorf("expected %s", k.Expect())
+		if clamped != n {
+			return clamped, k.clampWarning(clamped), nil
 		}
 		return n, "", nil
 	}
@@ -183,6 +167,15 @@ func (k Key) set(c *Config, value any) {
 	case string:
 		field.SetString(v)
 	}
+}
+
+// setDefault stores a value that is written in this program, and must therefore be valid.
+func (k Key) setDefault(c *Config, text string) {
+	value, _, err := k.parse(text)
+	if err != nil {
+		panic("BUG: default of " + k.Name + ": " + err.Error())
+	}
+	k.set(c, value)
 }
 
 // copyTo sets the key in c to its value in from.
