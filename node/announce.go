@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"peregrine/internal/config"
-	"peregrine/perf"
+	"peregrine/internal/sysio"
 )
 
 // started runs once, when the broker first listens, and not when a change of role replaces it. It
@@ -42,7 +42,7 @@ func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 	if addr := n.broker.NamesrvAddr(); addr != "" {
 		nameserver = "name server listens on " + addr
 	}
-	n.logger.Info("started", "version", n.options.Version, "machine", perf.Fingerprint(), "flush", n.cfg.FlushDiskType,
+	n.logger.Info("started", "version", n.options.Version, "machine", sysio.Fingerprint(""), "flush", n.cfg.FlushDiskType,
 		"store", n.cfg.StorePathRootDir,
 		"advertised", n.addr, "why", advertised.Reason)
 	if advertised.Warning != "" && !n.cfg.Dev {

@@ -49,12 +49,8 @@ func RegisterFields[T any](r *Registry, list func(add func(labels string, stats 
 
 // Computed registers a metric whose value is not simply a field. Its name follows the same rules.
 func (s Source[T]) Computed(name, help string, value func(*T) float64) {
-	kind := Gauge
-	if strings.HasSuffix(name, "_total") {
-		kind = Counter
-	}
-	s.registry.add(namePrefix+name, help, kind, func(p *Page, _ string) {
-		s.list(func(labels string, stats *T) { p.Sample(labels, value(stats)) })
+	s.registry.Series(namePrefix+name, help, strings.HasSuffix(name, "_total"), func(add func(string, float64)) {
+		s.list(func(labels string, stats *T) { add(labels, value(stats)) })
 	})
 }
 

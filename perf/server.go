@@ -116,6 +116,7 @@ func Start(opts Options) (*Server, error) {
 	s.addr = ln.Addr().String()
 	s.isLoopback = ln.Addr().(*net.TCPAddr).IP.IsLoopback()
 	conns := &connTable{limit: opts.Connections, clients: map[net.Conn]*connState{}}
+	logger := cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	s.http = &http.Server{
 		Handler:           s.routes(),
 		ReadHeaderTimeout: readHeaderTimeout,
@@ -125,22 +126,15 @@ func Start(opts Options) (*Server, error) {
 		MaxHeaderBytes:    headerBytesMax,
 		ConnState:         conns.update,
 		ConnContext:       conns.open,
-		ErrorLog:          slog.NewLogLogger(s.logHandler(), slog.LevelDebug),
+		ErrorLog:          slog.NewLogLogger(logger.Handler(), slog.LevelDebug),
 	}
 	go func() {
 		defer close(s.done)
-		if err := s.http.Serve(opts.TLS.PermissiveListener(ln)); err != nil && !errors.Is(err, http.ErrServerClosed) && opts.Logger != nil {
-			opts.Logger.Error("HTTP server stopped", "addr", s.addr, "err", err)
+		if err := s.http.Serve(opts.TLS.PermissiveListener(ln)); err != nil && !errors.Is(err, http.ErrServerClosed) {
+			logger.Error("HTTP server stopped", "addr", s.addr, "err", err)
 		}
 	}()
 	return s, nil
-}
-
-func (s *Server) logHandler() slog.Handler {
-	if s.opts.Logger == nil {
-		return slog.DiscardHandler
-	}
-	return s.opts.Logger.Handler()
 }
 
 // Addr returns the bound address, or "" if the server is disabled.

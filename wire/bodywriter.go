@@ -171,13 +171,7 @@ func (w *bodyWriter) table(v reflect.Value) {
 			x, y := a.Interface().(MessageQueue), b.Interface().(MessageQueue)
 			return cmp.Or(strings.Compare(x.Topic, y.Topic), strings.Compare(x.BrokerName, y.BrokerName), cmp.Compare(x.QueueID, y.QueueID))
 		}
-		switch x, y := a.Int(), b.Int(); {
-		case x < y:
-			return -1
-		case x > y:
-			return 1
-		}
-		return 0
+		return cmp.Compare(a.Int(), b.Int())
 	})
 	w.dst = append(w.dst, '{')
 	for i, key := range keys {

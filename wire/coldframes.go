@@ -60,23 +60,12 @@ func AppendCommand(dst []byte, c *Command) []byte {
 			if !more {
 				break
 			}
-			at := w.escapedKey(key)
 			if c.Encoding == EncodingJSON {
-				w.dst = appendEscaped(w.dst, value)
-			} else {
-				w.dst = append(w.dst, value...)
+				key = appendEscaped(nil, key) // text does not escape keys, and this key is from a peer
 			}
-			w.endValue(at)
+			w.text(Borrow(key), value)
 		}
 		w.endExt()
 	}
 	return append(w.finish(len(c.Body)), c.Body...)
-}
-
-// escapedKey is like key, but accepts arbitrary bytes.
-func (w *frameWriter) escapedKey(key []byte) int {
-	if w.enc == EncodingJSON {
-		return w.key(string(appendEscaped(nil, key)))
-	}
-	return w.key(string(key))
 }

@@ -1,5 +1,7 @@
 package wire
 
+import "cmp"
+
 // The protocol between brokers, admin tools and a controller
 // (org.apache.rocketmq.remoting.protocol.header.controller). Broker ids start at 1, so a master id
 // of 0 means that there is none; Apache omits the field then.
@@ -228,10 +230,7 @@ var electionCauses = map[ElectionCause]string{
 
 // String returns the cause as a clause.
 func (c ElectionCause) String() string {
-	if text, known := electionCauses[c]; known {
-		return text
-	}
-	return "unknown"
+	return cmp.Or(electionCauses[c], "unknown")
 }
 
 // ReplicaIdentity is one broker of a group (BrokerReplicasInfo.ReplicaIdentity).

@@ -357,10 +357,7 @@ func (s *standardizer) enter(scan *jsonScanner, name string, index int) bool {
 		} else if i == index {
 			return true
 		}
-		if scan.skipValue() != nil {
-			return false
-		}
-		if !scan.open(',') {
+		if scan.skipValue() != nil || !scan.open(',') {
 			return false
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 
 	"peregrine/internal/message"
@@ -207,13 +206,7 @@ func AppendRegistration(dst []byte, r *RegisterBrokerBody, compressed bool, vers
 	raw = be.AppendUint32(raw, uint32(len(wrapper.TopicConfigTable)))
 	var piece []byte
 	for name, topic := range wrapper.TopicConfigTable {
-		piece = append(piece[:0], name...)
-		for _, n := range []int32{topic.ReadQueueNums, topic.WriteQueueNums, topic.Perm} {
-			piece = append(piece, ' ')
-			piece = strconv.AppendInt(piece, int64(n), 10)
-		}
-		piece = append(piece, ' ')
-		piece = append(piece, topic.TopicFilterType...)
+		piece = fmt.Appendf(piece[:0], "%s %d %d %d %s", name, topic.ReadQueueNums, topic.WriteQueueNums, topic.Perm, topic.TopicFilterType)
 		if len(topic.Attributes) > 0 {
 			piece = append(piece, ' ')
 			piece = AppendBody(piece, topic.Attributes)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 
 	"github.com/klauspost/cpuid/v2"
@@ -49,10 +50,7 @@ func (m Machine) String() string {
 	if m.MemoryBytes > 0 {
 		parts = append(parts, fmt.Sprintf("%.1f GiB", float64(m.MemoryBytes)/(1<<30)))
 	}
-	for _, s := range []string{m.Kernel, m.FileSystem, m.GoVersion} {
-		if s != "" {
-			parts = append(parts, s)
-		}
-	}
+	known := slices.DeleteFunc([]string{m.Kernel, m.FileSystem, m.GoVersion}, func(s string) bool { return s == "" })
+	parts = append(parts, known...)
 	return strings.Join(parts, ", ")
 }

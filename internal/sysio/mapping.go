@@ -68,12 +68,8 @@ func (m *osMapping) Populate(off, n int64) error {
 // undone.
 func touch(b []byte) {
 	for i := int64(0); i < int64(len(b)); i += osPageSize {
-		if int64(len(b))-i >= 4 {
-			atomic.AddUint32((*uint32)(unsafe.Pointer(&b[i])), 0)
-		} else {
-			// Less than a word of the last page belongs to the file, but the whole page is mapped.
-			atomic.AddUint32((*uint32)(unsafe.Add(unsafe.Pointer(unsafe.SliceData(b)), i)), 0)
-		}
+		// Less than a word of the last page may belong to the file, but the whole page is mapped.
+		atomic.AddUint32((*uint32)(unsafe.Add(unsafe.Pointer(unsafe.SliceData(b)), i)), 0)
 	}
 }
 

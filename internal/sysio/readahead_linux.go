@@ -30,12 +30,9 @@ func boundReadAhead(path string, b []byte) error {
 
 // kernelAtLeast reports whether the kernel is version major.minor or later.
 func kernelAtLeast(major, minor int) bool {
-	var name unix.Utsname
+	kernel, _ := kernelAndMemory()
 	var a, b int
-	if unix.Uname(&name) != nil {
-		return false
-	}
-	if n, _ := fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &a, &b); n != 2 {
+	if n, _ := fmt.Sscanf(kernel, "Linux %d.%d", &a, &b); n != 2 {
 		return false
 	}
 	return a > major || (a == major && b >= minor)

@@ -280,10 +280,8 @@ func (c *Controller) loadOrigin(r *raft.Raft) error {
 }
 
 func (c *Controller) followLeader(ctx context.Context, changes <-chan raft.Observation) {
-	for logged := ""; ; {
-		if !loop.Wait(ctx, changes) {
-			return
-		}
+	logged := ""
+	for loop.Wait(ctx, changes) {
 		// If the old leader's process has died, a master may have died with it.
 		c.woken.Notify()
 		// Raft drops an observation if the channel is full, so the status is read instead.

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -82,12 +83,8 @@ func (l *liveness) advance(elapsed time.Duration) {
 	defer l.mu.Unlock()
 	// After a freeze of 30 s, all brokers would otherwise expire before their heartbeats are read.
 	l.now += min(elapsed, tickMax)
-	for name, r := range l.restarts {
-		// Elections wait only so long for a broker that has registered and then died again.
-		if l.now > r.expires {
-			delete(l.restarts, name)
-		}
-	}
+	// Elections wait only so long for a broker that has registered and then died again.
+	maps.DeleteFunc(l.restarts, func(_ string, r restart) bool { return l.now > r.expires })
 }
 
 // heard records a heartbeat. It reports false if the connection already speaks for too many
