@@ -49,8 +49,10 @@ var coldResults = sync.Pool{New: func() any { return new(fetch.Result) }}
 func (r *pullRequest) writeCold() frontend.Outcome {
 	defer r.releaseCold()
 	nc, res := r.conn.Net, r.cold
-	wasReserved := res.Bytes > netio.LargeResponseBytes // see netio.Conn.Reserve
-	if res.Messages > 0 && !wasReserved && (nc.IsBackedUp() || !nc.Fits(res.Bytes)) {
+	mayDrop := res.Messages > 0 && res.Bytes <= netio.LargeResponseBytes // a larger result was reserved
+	isAdmitted := res.Bytes <= int(r.droppedBytes)                       // by Try, before the repeated read
+	if mayDrop && (nc.IsBackedUp() || (!isAdmitted && !nc.Fits(res.Bytes))) {
+		r.droppedBytes = int32(res.Bytes)
 		return frontend.Outcome{Next: frontend.AwaitsRoom}
 	}
 	nc.Exempt(res.Bytes)

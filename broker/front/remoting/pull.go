@@ -22,14 +22,14 @@ type pullRequest struct {
 	front frontend.Request
 	held  longpoll.Held
 
-	conn        *conn
-	opaque      int32
-	forbidden   int32 // the forbiddenType of an error
-	enc         wire.Encoding
-	wasTried    bool
-	wasDeferred bool
-	wasCharged  bool           // a result that writeCold drops is not charged again
-	holdUntil   message.Millis // steady time; 0 until the pull first waits
+	conn         *conn
+	opaque       int32
+	forbidden    int32 // the forbiddenType of an error
+	enc          wire.Encoding
+	wasTried     bool
+	wasDeferred  bool
+	droppedBytes int32          // of the result that writeCold has dropped, for which the quota is charged
+	holdUntil    message.Millis // steady time; 0 until the pull first waits
 
 	cold         *fetch.Result   // what Run has read, until Try or End
 	diskRead     context.Context // for AwaitsDisk; see store.DiskRead
@@ -97,6 +97,8 @@ func (r *pullRequest) Try() frontend.Outcome {
 	res := &c.loop.pullResult
 	defer res.Release()
 	switch err := c.server.o.Fetch.Scan(&r.Request, store.NonBlocking, res); {
+	case err != nil && !c.Net.Fits(int(r.droppedBytes)):
+		return frontend.Outcome{Next: frontend.AwaitsRoom}
 	case err != nil:
 		r.front.Lane = frontend.LaneReads
 		if c.server.o.Fetch.IsRecent(&r.Request, res) {
@@ -249,8 +251,7 @@ func (r *pullRequest) End(err *wire.Error) {
 
 // hot: 0 allocs.
 func (r *pullRequest) chargeQuota(res *fetch.Result) {
-	if res.Messages > 0 && !r.wasCharged && r.conn.server.o.Quotas.Version() != 0 {
-		r.wasCharged = true
+	if res.Messages > 0 && r.droppedBytes == 0 && r.conn.server.o.Quotas.Version() != 0 {
 		meters := r.meters()
 		meters.Charge(res.Messages, res.Bytes)
 	}

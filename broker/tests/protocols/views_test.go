@@ -379,9 +379,9 @@ func TestResultsForClosedConnectionsDoNotStopTheWorkers(t *testing.T) {
 		c := b.Connect()
 		c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, PullHeader("T", 0, 0, "*")))
 		gate.Await(t, 1)
-		open := b.Stats().Network.Connections
+		open := b.Gateway().Net().Stats().Connections
 		c.Close()
-		testutil.Eventually(t, "the close", func() bool { return b.Stats().Network.Connections < open })
+		testutil.Eventually(t, "the close", func() bool { return b.Gateway().Net().Stats().Connections < open })
 		remove()
 		gate.Open()
 	}
