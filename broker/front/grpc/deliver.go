@@ -94,10 +94,14 @@ type encodedMessage struct{ head, body []byte }
 // taken the previous piece.
 func (r *receiver) encodeOffLoop() {
 	c := r.call
+	// The other goroutine must not read r.sent, which the loop resets if the stream closes.
+	rest := r.pop.Result.Messages[r.sent:]
+	isFirst := r.sent == 0
+	e := r.encoder()
 	var piece []encodedMessage
 	work := func() error {
 		defer c.conn.beginCostly()()
-		piece = r.encodePiece()
+		piece = e.encodePiece(rest, isFirst)
 		return nil
 	}
 	then := func(err error) {
@@ -118,7 +122,7 @@ func (r *receiver) encodeOffLoop() {
 		}
 	}
 	r.encoding = true
-	if r.sent > 0 {
+	if !isFirst {
 		c.onWorker(r.recordBytes, work, then)
 		return
 	}
@@ -137,16 +141,15 @@ func (r *receiver) encodeOffLoop() {
 
 // encodePiece encodes the unsent messages until their decompressed bodies reach encodedBytesMax.
 // After the first piece, it replaces the records of the remaining messages with copies.
-func (r *receiver) encodePiece() (piece []encodedMessage) {
-	e, rest := r.encoder(), r.pop.Result.Messages[r.sent:]
+func (s encoder) encodePiece(rest []pop.Message, isFirst bool) (piece []encodedMessage) {
 	for inflated := 0; inflated < encodedBytesMax && len(rest) > 0; rest = rest[1:] {
-		head, body := e.appendHead(nil, receivedMessageField, &rest[0].View, &rest[0])
+		head, body := s.appendHead(nil, receivedMessageField, &rest[0].View, &rest[0])
 		piece = append(piece, encodedMessage{head, body})
 		if needsInflating(&rest[0].View) {
 			inflated += len(body)
 		}
 	}
-	for i := 0; i < len(rest) && r.sent == 0; i++ {
+	for i := 0; i < len(rest) && isFirst; i++ {
 		rest[i].Record = bytes.Clone(rest[i].Record)
 		_ = message.ParseView(rest[i].Record, &rest[i].View) // these bytes have been parsed before
 	}
