@@ -237,10 +237,12 @@ func (sub *subscription) settleQueues() {
 	sub.touched = sub.touched[:0]
 
 	// Logged entries cannot be rejected, so this ignores the limit. Pops check it beforehand.
-	if max(sub.grown, -sub.grown) > unchargedBytesMax {
-		sub.s.state.add(sub.holder(), sub.grown)
-		sub.bytes += sub.grown
-		sub.grown = 0
+	if sub.grown > 0 || sub.grown < -2*chargeStepBytes {
+		steps := (sub.bytes + sub.grown + chargeStepBytes - 1) / chargeStepBytes
+		change := steps*chargeStepBytes - sub.bytes
+		sub.s.state.add(sub.holder(), change)
+		sub.bytes += change
+		sub.grown -= change
 	}
 }
 

@@ -65,7 +65,7 @@ type subscription struct {
 	// These are noted by apply, and handled by the next settle: the queues that have changed, and
 	// the growth of the memory.
 	touched []*queue
-	grown   int64 // bytes
+	grown   int64 // bytes beyond the charge; negative if a part of the charge is unused
 	bytes   int64 // charged to Service.state
 }
 
