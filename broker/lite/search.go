@@ -110,7 +110,13 @@ func (p *search) readNext() *wire.Error {
 	front.Remove()
 	// Settle the channel at the end, to take account of any message, ack or seek that came while
 	// the lock was released for the read.
-	defer ch.settle()
+	defer func() {
+		ch.settle()
+		if p.taker.AwaitsRoom() && front.InList() { // the channel keeps its turn
+			front.Remove()
+			p.member.ready.channels.PushFront(front)
+		}
+	}()
 	if !ch.hasWork() { // another subscriber was first
 		return nil
 	}

@@ -167,6 +167,8 @@ func TestGroupThatCatchesUpReadsItsQueuesInTurn(t *testing.T) {
 		defer res.Release()
 		var order []message.QueueID
 		for range queues {
+			// A pop that has no room for its first message must not cost that queue its turn.
+			f.pop("", atMost(1), func(r *Request) { r.RoomBytes = 1 })
 			f.ok(f.Pop(f.t.Context(), request(atMost(1)), &res))
 			order = append(order, res.Messages[0].Handle.QueueID)
 		}

@@ -115,6 +115,9 @@ type Taker search
 // Done reports whether the search must end.
 func (t *Taker) Done() bool { return (*search)(t).done() || t.unread.err != nil }
 
+// AwaitsRoom reports whether the search will be repeated for the message at which Take has stopped.
+func (t *Taker) AwaitsRoom() bool { return (*search)(t).awaitsRoom() }
+
 // Arrival orders the pops that have the same Request.AttemptID.
 func (t *Taker) Arrival() Mark { return t.arrival }
 

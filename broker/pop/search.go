@@ -417,10 +417,12 @@ func (p *search) noteProgress(q *queue, rest int64) {
 		return
 	}
 	sub.catchesUpAt = q.id
-	if p.unread.onDisk() {
+	switch {
+	case p.unread.onDisk():
 		p.hasNextStart = true
 		sub.catchesUpUntil = p.now + catchUpTime
-	} else if rest == 0 || rest > int64(p.r.Count) {
+	case p.awaitsRoom(): // the search is repeated for the message of q
+	case rest == 0 || rest > int64(p.r.Count):
 		sub.catchesUpAt = (q.id + 1) % message.QueueID(sub.readable[0])
 	}
 }

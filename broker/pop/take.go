@@ -207,6 +207,11 @@ func (p *search) fits(size int) bool {
 	return false
 }
 
+// awaitsRoom reports whether the search has ended at its first message, which exceeds
+// Request.RoomBytes. The pop then searches again with room for that message, and must begin at the
+// same place. Otherwise smaller messages elsewhere could be taken instead, every time.
+func (p *search) awaitsRoom() bool { return p.needsRoom > 0 && len(p.res.Messages) == 0 }
+
 // load reads the body of m, the last message of the result, or takes m out of the result.
 func (p *search) load(m *Message) outcome {
 	if err := m.Load(); err != nil {

@@ -85,6 +85,19 @@ func TestLiteTopicsAreOrderedAndShared(t *testing.T) {
 	}
 }
 
+// A pop searches twice for a message of over 1 MiB, because the memory must be reserved first.
+func TestLargeLiteMessageKeepsItsTurn(t *testing.T) {
+	t.Parallel()
+	c := NewLiteConsumer(Start(t, With("mappedFileSizeCommitLog=16777216")))
+	c.Subscribe("a b")
+	c.MustSend(SendHeader("P", 0, ToLite("a")), make([]byte, 2_000_000))
+	c.Broker.Settle()
+	c.SendLite("b0")
+	c.Broker.Settle()
+	bodies, _ := c.Take(c.Header())
+	testutil.Equal(t, "the size of the first message", len(bodies[0]), 2_000_000)
+}
+
 func TestLiteOffsetOptions(t *testing.T) {
 	t.Parallel()
 	c := NewLiteConsumer(Start(t))
