@@ -78,6 +78,7 @@ type Conn struct {
 	admitted      int  // output that is exempt from the hard limit
 	socketQueued  int  // unacknowledged bytes in the socket at the last check
 	needsRoom     bool // parked until the outbound budget is no longer congested
+	awaitsDrain   bool // parked until its own output has left, even if needsRoom is set too
 	mayOverdraw   bool // the next large response is admitted despite congestion
 	slow          bool // it did not read a response that was so admitted in time
 

@@ -30,6 +30,7 @@ func (c *Conn) IsBackedUp() bool {
 	if n+len(c.Out) <= l.srv.limits.OutboundSoftBytes && (n == 0 || !c.congested()) {
 		return false
 	}
+	c.awaitsDrain = true
 	c.park()
 	return true
 }
@@ -44,6 +45,7 @@ func (c *Conn) Unsent() int { return c.OutboundBuffered() + len(c.Out) + c.queue
 func (c *Conn) Throttle(on bool) {
 	c.throttled = on
 	if !on && c.phase != phaseClosed {
+		c.awaitsDrain = true
 		c.park()
 	}
 }

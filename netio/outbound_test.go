@@ -77,6 +77,33 @@ func TestClientsThatDoNotReadAreBounded(t *testing.T) {
 	})
 }
 
+// The reservation keeps the budget congested. It stands for a job that can run only after
+// MailDrained, so the connection would otherwise wait for itself.
+func TestDrainIsReportedWhileAnotherResponseWaitsForRoom(t *testing.T) {
+	const budgetBytes, soft = 32 << 20, 64 << 10
+	h := &scripted{
+		frame: func(c *Conn, _ []byte) {
+			c.Reserve(budgetBytes / 10 * 8)
+			c.Out = appendFrame(c.Out, make([]byte, 2*soft))
+			testutil.Equal(t, "IsBackedUp", c.IsBackedUp(), true)
+			testutil.Equal(t, "Fits", c.Fits(1<<20), false)
+		},
+		mail: func(l *Loop, m Mail) {
+			if c := l.Conn(m.Ref); m.Kind == MailDrained && c != nil {
+				c.Out = appendFrame(c.Out, []byte("drained"))
+			}
+		},
+	}
+	s := startServer(t, h, func(o *Options) {
+		o.Limits.OutboundSoftBytes = soft
+		o.Limits.OutboundBytes = budgetBytes
+	})
+	c := dial(t, s.addr)
+	c.send(requestOfSize(1))
+	c.recv()
+	testutil.Equal(t, "the frame after the response", string(c.recv()), "drained")
+}
+
 // A handler that honors IsBackedUp keeps a slow reader connected and near the soft limit.
 func TestDeferredResponsesResumeAfterDrain(t *testing.T) {
 	const soft, responseBytes, wanted = 256 << 10, 64 << 10, 200

@@ -141,12 +141,16 @@ func (l *Loop) hasRoomFor(c *Conn) bool {
 	if c.pending > l.srv.limits.OutboundSoftBytes/2 {
 		return false
 	}
-	return (c.pending == 0 && !c.needsRoom) || !c.congested()
+	// Work that waits only for the client to read must not wait for the budget too, just because
+	// another response of the connection does. The handler asks again for that response.
+	waitsOnlyForRoom := c.needsRoom && !c.awaitsDrain
+	return (c.pending == 0 && !waitsOnlyForRoom) || !c.congested()
 }
 
 func (l *Loop) unpark(c *Conn) {
 	c.parked = false
 	c.needsRoom = false
+	c.awaitsDrain = false
 	l.waiting--
 	l.callMail(Mail{Kind: MailDrained, Ref: c.Ref})
 }
