@@ -61,15 +61,19 @@ func TestPromptConsumersAreServedWhileSlowReadersHoldTheBudget(t *testing.T) {
 	t.Parallel()
 	const budgetBytes = 32 << 20
 	sizes := []int{100_000, 600_000, 2_000_000}
-	for _, place := range []string{"memory", "disk"} {
+	for place, settings := range map[string][]string{
+		"memory":                     nil,
+		"disk":                       nil,
+		"disk, with large responses": {"maxTransferBytesOnMessageInMemory=1048576"},
+	} {
 		t.Run(place, func(t *testing.T) {
 			b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(budgetBytes)),
-				With("mappedFileSizeCommitLog=16777216", "peregrine.eventLoops=1"))
+				With("mappedFileSizeCommitLog=16777216", "peregrine.eventLoops=1"), With(settings...))
 			b.AddTopic("T", "", 1)
 			for _, size := range sizes {
 				b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, size))
 			}
-			if place == "disk" {
+			if place != "memory" {
 				b.Restart(b.Disk)
 			}
 
@@ -89,7 +93,8 @@ func TestPromptConsumersAreServedWhileSlowReadersHoldTheBudget(t *testing.T) {
 			for offset, size := range sizes {
 				pull := PullHeader("T", 0, int64(offset), "*")
 				pull.MaxMsgNums = 1
-				for protocol, response := range map[string]*wire.Command{"pop": c.Call(wire.RequestPopMessage, pop, nil), "pull": c.Pull(pull)} {
+				responses := map[string]*wire.Command{"pop": c.Call(wire.RequestPopMessage, pop, nil), "pull": c.Pull(pull)}
+				for protocol, response := range responses {
 					if len(response.Body) < size {
 						t.Fatalf("a %s of %d bytes got code %d: %s", protocol, size, response.Code, response.Remark)
 					}

@@ -49,8 +49,9 @@ var coldResults = sync.Pool{New: func() any { return new(fetch.Result) }}
 func (r *pullRequest) writeCold() frontend.Outcome {
 	defer r.releaseCold()
 	nc, res := r.conn.Net, r.cold
-	mayDrop := res.Messages > 0 && res.Bytes <= netio.LargeResponseBytes // a larger result was reserved
-	isAdmitted := res.Bytes <= int(r.droppedBytes)                       // by Try, before the repeated read
+	wasReserved := r.coldBytes() > netio.LargeResponseBytes
+	isAdmitted := res.Bytes <= int(r.droppedBytes) // by Try, before the repeated read
+	mayDrop := res.Messages > 0 && !wasReserved
 	if mayDrop && (nc.IsBackedUp() || (!isAdmitted && !nc.Fits(res.Bytes))) {
 		r.droppedBytes = int32(res.Bytes)
 		return frontend.Outcome{Next: frontend.AwaitsRoom}
