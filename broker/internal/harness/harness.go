@@ -174,6 +174,10 @@ func (b *Broker) Shutdown() (clean bool) {
 	if err := b.Store.Close(clean); err != nil && b.Fatal.Load() == nil {
 		b.T.Errorf("close the store: %v", err)
 	}
+	// Any test can meet a request that forgets its views, so every test checks for that.
+	if clean && strings.Contains(b.Log.String(), "commitlog file is still pinned") {
+		b.T.Errorf("a request has not released its views of messages:\n%s", b.Log.String())
+	}
 	return clean
 }
 

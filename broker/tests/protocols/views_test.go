@@ -6,9 +6,10 @@ import (
 	"crypto/md5"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"os"
+	"runtime"
 	"slices"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -147,10 +148,6 @@ func TestEveryProtocolDeliversTheSameBytesFromMemoryAndFromTheDisk(t *testing.T)
 					open(b, fmt.Sprint("G", groups+1), "n < 2 OR n = 4 OR n > 6").expect(t, protocol+" with SQL92 from "+place,
 						slices.Concat(bodies[:2], bodies[4:5], bodies[7:]))
 				}
-			}
-			b.Shutdown()
-			if log := b.Log.String(); strings.Contains(log, "BUG") {
-				t.Errorf("the broker has logged a bug:\n%s", log)
 			}
 		})
 	}
@@ -338,6 +335,37 @@ func TestClientThatStopsReadingPinsNoFile(t *testing.T) {
 			}
 			defer deleted.Close()
 			testutil.Eventually(t, "the deleted file to be unmapped", func() bool { return !deleted.Mapped() })
+		})
+	}
+}
+
+// A new SQL92 filter and the MD5 of large bodies both need another goroutine. That goroutine still
+// has the views when the loop learns that the client has gone. Shutdown finds any that are left.
+func TestClientsThatLeaveAtOncePinNoFile(t *testing.T) {
+	t.Parallel()
+	for name, ask := range map[string]func(t *testing.T, b *Broker, group string, n int) io.Closer{
+		"pull": func(_ *testing.T, b *Broker, _ string, n int) io.Closer {
+			c, h := b.Connect(), SQLPull(PullHeader("T", 0, 0, fmt.Sprint("n < ", 10+n)))
+			c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, h))
+			return c
+		},
+		"gRPC": func(t *testing.T, b *Broker, group string, _ int) io.Closer {
+			c, delivered := DialHTTP2(t, b.GRPCTarget), b.Stats().Pops.Delivered
+			c.Call(pb.MessagingService_ReceiveMessage_FullMethodName, Encode(ReceiveOf("T", group)), 0)
+			for began := time.Now(); b.Stats().Pops.Delivered == delivered && time.Since(began) < WaitMax; {
+				runtime.Gosched()
+			}
+			return c.Conn
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := Start(t, WithGRPC(), With(roomyFiles, "enablePropertyFilter=true"))
+			bodies := storeBodies(b, "", 200_000, 2_000_000)
+			for n := range 30 {
+				ask(t, b, fmt.Sprint("G", n), n).Close()
+			}
+			readers["pull"](b, "last", "n < 5").expect(t, "a later pull", bodies)
+			testutil.Equal(t, "a clean stop", b.Shutdown(), true)
 		})
 	}
 }
