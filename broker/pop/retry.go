@@ -438,8 +438,9 @@ func (sub *subscription) noteLost(d *delivery) {
 
 	// It is no loss if the queue was deleted, or if the message was allowed to expire. That holds
 	// under reserve.time, and for an ordered message, which waits in place like an unconsumed one.
+	// The store reports corruption and forced deletions by itself, so a doubt may count as expiry.
 	st, source := sub.s.o.Store, d.queue.source
-	isLoss := source != nil && !source.Gone() && !d.is(flagOrdered) && st.ReserveTime(source.Topic(), 0) == 0
+	isLoss := source != nil && !source.Gone() && !d.is(flagOrdered) && st.ReserveTime(source.Topic(), 0) == 0 && !source.SharesExpiry()
 	st.Losses().Report(isLoss, sub.s.o.Logger.Warn, "an unacknowledged POP message was deleted or is corrupt", "group", sub.group,
 		"topic", string(sub.names[d.queue.retry]), "queue", int32(d.queue.id), "offset", int64(d.offset))
 }
