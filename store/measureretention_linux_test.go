@@ -13,7 +13,6 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/store/commitlog"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
 )
