@@ -77,10 +77,10 @@ const (
 	deliveryBytes     = 128
 	heldBytes         = 1 << 10
 
-	// A subscription is charged to the ledger in multiples of chargeStepBytes, and gives memory back
-	// only when more than two steps are unused. A delivery that is soon acknowledged then does not
-	// take the ledger's lock, which all event loops share. The charge is rounded up, because a
-	// restart charges everything anew, and must not find more than was admitted.
+	// A subscription is charged to the ledger in multiples of chargeStepBytes, and gives memory
+	// back only when more than two steps are unused. A delivery that is soon acknowledged then does
+	// not take the ledger's lock, which all event loops share. The charge is rounded up, because a
+	// restart charges everything again, and must not find more than was admitted.
 	chargeStepBytes = 4 * deliveryBytes
 
 	// supersededMax is the size of each of the two maps in which Service.superseded remembers the
