@@ -72,7 +72,7 @@ func onColdStoreWith(t *testing.T, queueOf func(s *Store, record int) *Queue, te
 // read reads one message, unless the consumer's filter rejects it.
 func (s coldStore) read(c *Consumer, q *Queue, offset message.QueueOffset) error {
 	u, err := c.UnitAt(q, offset)
-	if err == nil && (c.Tags == nil || c.Tags.Match(u.Tags)) {
+	if err == nil && (c.Filter == nil || c.Filter.Match(u.Tags)) {
 		_, err = c.ReadRecord(q, nil, offset, u, new(message.View))
 	}
 	return err
@@ -241,11 +241,13 @@ func TestConsumerWaitsForTheWholeWindowOnlyIfTheLastNeededTheDisk(t *testing.T) 
 type oneTag message.TagsCode
 
 func (t oneTag) Match(code message.TagsCode) bool { return code == message.TagsCode(t) }
+func (oneTag) IsSQL() bool                        { return false }
+func (oneTag) Rejects([]byte) bool                { return false }
 
 func TestRecordsThatAFilterRejectsAreNotFetched(t *testing.T) {
 	onColdStore(t, func(s coldStore) {
 		q := s.Queue("Rest", 0)
-		s.consume(&Consumer{Count: 32, Tags: oneTag(7)}, q, q.Max())
+		s.consume(&Consumer{Count: 32, Filter: oneTag(7)}, q, q.Max())
 		s.expectCached(q, 1, 6)
 	})
 }

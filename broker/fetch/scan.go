@@ -239,7 +239,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
 	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
 	if mode == store.Blocking {
-		res.consumer = store.Consumer{Group: r.group.Name(), Conn: uint64(r.Conn), Account: r.Account, Tags: r.filter, Count: wanted}
+		res.consumer = store.Consumer{Group: r.group.Name(), Conn: uint64(r.Conn), Account: r.Account, Filter: r.filter, Count: wanted}
 		c.ReadFor(&res.consumer)
 		res.views.Mode = mode
 		res.views.Reader.Consumer = &res.consumer

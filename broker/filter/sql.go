@@ -105,3 +105,10 @@ func (m *Matcher) Cost(size int) int {
 	}
 	return m.sql.expression.Cost(size)
 }
+
+// Rejects reports whether a valid SQL92 expression does not match these encoded properties. The
+// store asks that before it fetches a large body from the disk. A costly expression rejects nothing
+// here, because the fetches of other consumers wait meanwhile.
+func (m *Matcher) Rejects(properties []byte) bool {
+	return m.IsSQL() && m.Parse() == nil && m.Cost(len(properties)) <= LoopCostMax/16 && !m.MatchProperties(properties)
+}

@@ -115,7 +115,7 @@ func (p *search) beginRun() {
 	// another lite topic instead of using the records that were fetched for it.
 	p.consumer = store.Consumer{Group: p.sub.group, Account: p.r.Account, Count: p.r.Count, Waits: p.r.IsLite()}
 	if tags := p.sub.unitFilter(p.r.Filter).tags; tags != nil {
-		p.consumer.Tags = tags
+		p.consumer.Filter = tags
 	}
 	p.res.views.Mode = p.mode
 	p.res.views.Reader.Consumer = &p.consumer

@@ -31,6 +31,13 @@ func (r Range) Contains(other Range) bool { return r.From <= other.From && other
 // within returns the part of r that lies in block.
 func (r Range) within(block Range) Range { return Range{max(r.From, block.From), min(r.To, block.To)} }
 
+// Ends returns two parts of r, which have at least its first head and its last tail bytes. The
+// parts extend to the boundaries of blocks. If all of r is fetched later, no block is then read
+// twice.
+func (r Range) Ends(head, tail message.PhyOffset) []Range {
+	return []Range{{r.From, min(r.To, blockAt(r.From+head).To)}, {max(r.From, blockAt(r.To-tail).From), r.To}}
+}
+
 // cost returns the bytes of r, but at least base.OperationBytes. So a limit on the cost of reads
 // also bounds the time of the disk.
 func (r Range) cost() int64 { return max(r.Bytes(), base.OperationBytes) }

@@ -55,6 +55,10 @@ const (
 	windowUnitsMax = 16 << 10
 	// prefetchedRecordBytesMax is the size of the largest frame, and so of nearly any record.
 	prefetchedRecordBytesMax = 16 << 20
+	// wholeFetchBytesMax is the largest record that is fetched whole before an SQL92 filter has
+	// seen its properties. The two blocks at the ends of a smaller record are most of that record
+	// anyway.
+	wholeFetchBytesMax = 128 << 10
 	// prefetchedUnits is how many units a window reads at once. They fill five pages exactly.
 	prefetchedUnits = 1024
 

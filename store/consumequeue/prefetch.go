@@ -31,9 +31,15 @@ import (
 // So a tool that looks at a few messages causes no reading ahead, and a consumer that stops leaves
 // at most two windows unread.
 
-// TagFilter selects units by their tags codes. It must be safe for concurrent use.
-type TagFilter interface {
+// Filter tells which records a consumer will skip, so that they need not be fetched. It must be
+// safe for concurrent use.
+type Filter interface {
+	// Match reports whether a message with this tags code may be wanted.
 	Match(code message.TagsCode) bool
+	// IsSQL reports whether Rejects can ever return true.
+	IsSQL() bool
+	// Rejects reports whether a message with these encoded properties is certainly not wanted.
+	Rejects(properties []byte) bool
 }
 
 // Consumer describes who reads a queue in the order of its offsets, so that the next records can be
@@ -49,8 +55,8 @@ type Consumer struct {
 	Conn  uint64
 	// Account gets a fair share of the disk.
 	Account account.ID
-	// Tags selects the records that the consumer will read, or is nil for all. It is retained.
-	Tags TagFilter
+	// Filter selects the records that the consumer will read, or is nil for all. It is retained.
+	Filter Filter
 	// Count is how many records the consumer wants now.
 	Count int
 	// Waits makes a read wait for its own record instead of returning a *PendingError. It is for a

@@ -3,7 +3,9 @@ package consumequeue
 import (
 	"context"
 	"iter"
+	"slices"
 
+	"peregrine/internal/buffer"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
@@ -36,7 +38,7 @@ func (q *Queue) fetchWindow(ctx context.Context, c *Consumer, limits window) win
 	var offsets []message.QueueOffset
 	for offset, u := range q.pacedUnits(ctx, w.from) {
 		w.end = offset + 1
-		if isWanted(u, c.Tags) {
+		if isWanted(u, c.Filter) {
 			records = append(records, rangeOf(u))
 			offsets = append(offsets, offset)
 		}
@@ -47,12 +49,48 @@ func (q *Queue) fetchWindow(ctx context.Context, c *Consumer, limits window) win
 		}
 	}
 
-	w.records, w.bytes = q.table.prefetchRecords(ctx, records, limits.bytes)
+	examined, endsBytes := records, int64(0)
+	if c.Filter != nil && c.Filter.IsSQL() && slices.ContainsFunc(records, hasLongBody) {
+		examined, endsBytes = q.dropRejectedBodies(ctx, c.Filter, records, offsets, limits.bytes)
+	}
+	w.records, w.bytes = q.table.prefetchRecords(ctx, examined, limits.bytes)
+	w.bytes = max(w.bytes, endsBytes)
 	if w.records < len(records) {
 		w.end = offsets[w.records-1] + 1
 		w.isLast = false
 	}
 	return w
+}
+
+// dropRejectedBodies fetches the ends of records, which have their headers and properties, until
+// those reads have cost costMax. It returns the records whose ends it has fetched, and the cost. A
+// record that the filter rejects is cut down to its first end, because Views.Message will not read
+// the body. If a filter selects a tenth of large messages, the disk then reads little more than a
+// tenth of their bytes.
+func (q *Queue) dropRejectedBodies(ctx context.Context, filter Filter, records []commitlog.Range, offsets []message.QueueOffset,
+	costMax int64) ([]commitlog.Range, int64) {
+	var ends []commitlog.Range
+	for _, r := range records {
+		ends = append(ends, r.Ends(recordHeadBytes, recordTailBytes)...)
+	}
+	fetched, cost := q.table.prefetchRecords(ctx, ends, costMax)
+	records = records[:max(fetched/2, 1)]
+	for i, r := range records {
+		if hasLongBody(r) && q.isRejected(filter, offsets[i], format.Unit{Phy: r.From, Size: int32(r.Bytes())}) {
+			records[i] = ends[2*i]
+		}
+	}
+	return records, cost
+}
+
+func hasLongBody(record commitlog.Range) bool { return record.Bytes() > wholeFetchBytesMax }
+
+// isRejected reads the ends of a record, and asks the filter. It returns false if in doubt.
+func (q *Queue) isRejected(filter Filter, offset message.QueueOffset, u format.Unit) bool {
+	room := buffer.Get(int(u.Size))
+	defer buffer.Put(room)
+	var v message.View
+	return q.readEnds(room.B[:u.Size], offset, u, &v) && filter.Rejects(v.Properties)
 }
 
 // fetchPlaces is the work of Table.Prefetch.
@@ -88,8 +126,8 @@ func (q *Queue) recordUnitAt(offset message.QueueOffset) format.Unit {
 	return u
 }
 
-func isWanted(u format.Unit, tags TagFilter) bool {
-	return u.Valid() && !u.Hidden() && (tags == nil || tags.Match(u.Tags))
+func isWanted(u format.Unit, filter Filter) bool {
+	return u.Valid() && !u.Hidden() && (filter == nil || filter.Match(u.Tags))
 }
 
 // rangeOf returns where the record of u is. A corrupt unit can have any size and any offset.

@@ -22,6 +22,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store/commitlog"
 	"peregrine/wire"
 )
 
@@ -149,6 +150,42 @@ func TestEveryProtocolDeliversTheSameBytesFromMemoryAndFromTheDisk(t *testing.T)
 						slices.Concat(bodies[:2], bodies[4:5], bodies[7:]))
 				}
 			}
+		})
+	}
+}
+
+func TestOnlyTheLargeBodiesThatAFilterSelectsAreFetchedFromTheDisk(t *testing.T) {
+	t.Parallel()
+	const size = 400_000
+	for protocol, open := range readers {
+		t.Run(protocol, func(t *testing.T) {
+			disk := faultfs.New()
+			b := Start(t, OnDisk(disk), WithGRPC(), With(roomyFiles, "enablePropertyFilter=true"))
+			bodies := storeBodies(b, "", size, size, size, size, size, size)
+			b.Admin.FillLog(b) // a pop appends to the log, which brings the pages at its end into memory
+			b.Restart(disk)
+			var middles []commitlog.Range
+			for n := range bodies {
+				middle := message.PhyOffset(b.OffsetOf("T", 0, message.QueueOffset(n)) + size/2)
+				middles = append(middles, commitlog.Range{From: middle, To: middle + 1})
+			}
+			cachedBodies := func() (numbers []int) {
+				for n, middle := range middles {
+					if b.Store.CommitLog().IsCached(middle) {
+						numbers = append(numbers, n)
+					}
+				}
+				return numbers
+			}
+			testutil.Eventually(t, "the eviction of the log", func() bool {
+				disk.Evict()
+				return len(cachedBodies()) == 0
+			})
+
+			// One pull has room for only one of these messages, so the second is fetched ahead.
+			got := open(b, "G", "n = 1 OR n = 4")()
+			testutil.Equal(t, "the first message", summarize(got[:min(len(got), 1)]), summarize(bodies[1:2]))
+			testutil.Equal(t, "the bodies in memory", fmt.Sprint(cachedBodies()), "[1 4]")
 		})
 	}
 }
