@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"math"
 	"os"
 	"strings"
 
@@ -37,7 +36,7 @@ func (w workload) describe() (consumers, store string) {
 func (rep *drawsReport) chart() []byte {
 	c := newChart("Drawn workloads: how many times better than Apache "+apacheVersion,
 		"A red bar to the left is a loss. The scale is logarithmic. The latency is that of a small application beside the load.",
-		drawsTop+len(rep.results)*drawPitch+chartMargin/2, nil)
+		drawsTop+len(rep.results)*drawPitch+chartMargin/2)
 	for column, title := range []string{"messages/s", "CPU", "p50", "p99"} {
 		x := firstRatioX + column*ratioPitch
 		c.text("ratio", "middle", x, drawsTop-14, title)
@@ -54,25 +53,10 @@ func (rep *drawsReport) chart() []byte {
 		c.text("label", "start", chartMargin+18, top+11, consumers)
 		c.text("note", "start", chartMargin+18, top+24, store)
 		for column, field := range []string{"rate", "cpu", "p50", "p99"} {
-			c.ratioBar(firstRatioX+column*ratioPitch, top+7, res.advantage(0, field))
+			c.ratioBar(firstRatioX+column*ratioPitch, top+7, res.advantage(0, field), pixelsPerTen, ratioBarLimit)
 		}
 	}
 	return c.finish()
-}
-
-// ratioBar draws a bar from x, and the ratio on the other side of x. The ratio 0 means no figure.
-func (c *chart) ratioBar(x, y int, ratio float64) {
-	if ratio == 0 {
-		return
-	}
-	width := min(1+int(math.Abs(math.Log10(ratio))*pixelsPerTen), ratioBarLimit)
-	if ratio < 1 {
-		c.rect("loss", x-width, y, width, barHeight)
-		c.text("ratio", "start", x+5, y+barHeight-1, figure(ratio))
-		return
-	}
-	c.rect(peregrineName, x, y, width, barHeight)
-	c.text("note", "end", x-5, y+barHeight-1, figure(ratio))
 }
 
 // publish replaces the draws in the documents. The chart has the ratios, so the table has only the
@@ -84,5 +68,5 @@ func (rep *drawsReport) publish(conditions string) error {
 		fieldColumn("CPU per message, µs", figure, "cpu"),
 		fieldColumn("p50, ms", figure, "p50"), fieldColumn("p99, ms", figure, "p99"), jit})
 	text := fmt.Sprintf("%s\nCells list %s.\n%s\n%s", table, strings.Join(names, " / "), conditions, rep.summary(names[:len(names)-1]))
-	return errors.Join(publish("draws", text), os.WriteFile(drawsChartFile, rep.chart(), 0o644))
+	return errors.Join(publish(resultsFile, "draws", text), os.WriteFile(drawsChartFile, rep.chart(), 0o644))
 }

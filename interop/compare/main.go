@@ -3,13 +3,16 @@
 // table.
 //
 // Apache runs with its shipped broker.conf, the GC options of its start script and a 4 GiB heap. It
-// stays up between rows and is warmed up for a minute with each kind of load, or for three minutes
-// with an application; its JIT compiler's CPU time is never counted. peregrine starts each row with
-// an empty store, which bounds the disk space. The brokers of a row are loaded one at a time, in
-// alternating order.
+// stays up between rows and is warmed up for at least a minute with each kind of load, or for three
+// minutes with an application; its JIT compiler's CPU time is never counted. peregrine starts each
+// row with an empty store, which bounds the disk space. The brokers of a row are loaded one at a
+// time, in alternating order.
+//
+// "compare readme", or `make bench NAME=readme`, measures the README's table, with longer rounds.
+// It begins in readme.go.
 //
 // "compare production", or `make bench NAME=production`, measures other rows: those with a full
-// store on a cloud volume, with replicas, and at rising rates. It begins in production.go.
+// store on a cloud volume, and with replicas. It begins in production.go.
 //
 // "compare draws", or `make bench NAME=draws`, measures workloads that are drawn at random. It
 // begins in draws.go.
@@ -54,6 +57,8 @@ func main() {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	var err error
 	switch {
+	case len(os.Args) > 1 && os.Args[1] == "readme":
+		err = readmeCommand(ctx, os.Args[2:])
 	case len(os.Args) > 1 && os.Args[1] == "production":
 		err = productionCommand(ctx, os.Args[2:])
 	case len(os.Args) > 1 && os.Args[1] == "draws":
@@ -74,8 +79,8 @@ func main() {
 	os.Exit(1)
 }
 
-// parse adds the flags that both commands have, parses the arguments, and returns the selected
-// rows. The durations in o are the defaults.
+// parse adds the flags that "compare" and "compare production" share, parses the arguments, and
+// returns the selected rows. The durations in o are the defaults.
 func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	pflag.StringVar(&o.earlier, "earlier", "", "also measure this earlier peregrine binary")
@@ -84,7 +89,7 @@ func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
 	pflag.DurationVar(&o.duration, "duration", o.duration, "length of one run")
 	pflag.DurationVar(&o.applicationDuration, "app-duration", o.applicationDuration, "length of one run of an application or neighbour row")
-	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's warm-up for each kind of load, which an application row triples; "+
+	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's shortest warm-up for each kind of load, which an application row triples; "+
 		"without Apache, the Java client gets a third")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
@@ -100,11 +105,7 @@ func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 
 func compareCommand(ctx context.Context, arguments []string) error {
 	o := options{duration: 2 * time.Second, applicationDuration: 4 * time.Second, warm: time.Minute}
-	pflag.BoolVar(&o.write, "write", false, "publish the measured rows in "+resultsFile+", in place of all earlier rows")
 	selected, err := o.parse(arguments, rows)
-	if err == nil && o.write && !o.apache {
-		err = errors.New("--write publishes a comparison with Apache; leave out --apache=false")
-	}
 	if err != nil {
 		return usageError{err}
 	}
@@ -155,10 +156,5 @@ func run(ctx context.Context, o options, selected []*row) (err error) {
 	}
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
 	fmt.Print(rep.markdown())
-	if o.write && len(rep.results)+len(rep.neighbours) < len(selected) {
-		err = errors.Join(err, errors.New("--write has changed nothing, because a row is missing"))
-	} else if o.write {
-		err = errors.Join(err, publish("compare", rep.markdown()))
-	}
 	return err
 }

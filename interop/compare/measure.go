@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"strings"
 	"syscall"
@@ -26,10 +27,14 @@ const (
 	idleInterval = 150 * time.Millisecond
 	idleCPUMax   = 30 * time.Millisecond
 	idleWaitMax  = 1500 * time.Millisecond
-	// touchedBytes covers the page cache that a run adds, per started 2 KiB of body size.
-	touchedBytes = 384 << 20
-	// The JIT compiler is nearly done once it takes under warmJITShare of the CPU in a warmStep.
+	// touchedBytes covers the page cache that a run of touchedDuration adds, per started 2 KiB of
+	// body size.
+	touchedBytes    = 384 << 20
+	touchedDuration = 2 * time.Second
+	// The JIT compiler is nearly done once it takes under warmJITShare of the CPU, in each of
+	// warmSteps consecutive runs of a warmStep.
 	warmStep     = 3 * time.Second
+	warmSteps    = 3
 	warmJITShare = 0.1
 	// The warm-up for an application row takes this many times the usual time. The rate of such a
 	// row is low, and the JVMs of both Apache and the client must compile their code. On a slow
@@ -49,7 +54,6 @@ type sample struct {
 	p50, p99 float64 // of the delivery, in ms; 0 without live consumers
 	switches float64 // the server's thread switches per message; 0 except in application rows
 	jit      float64 // share of the process's CPU time, not included in cpu
-	offered  float64 // messages per second; 0 except in the row of rising rates
 	problems []string
 
 	// Rows with a control have these. Neighbour rows have no cpu, and their rate is the
@@ -73,10 +77,23 @@ func (m *sample) fields() map[string]*float64 {
 	return map[string]*float64{"cpu": &m.cpu, "rate": &m.rate, "anon": &m.anon, "p50": &m.p50, "p99": &m.p99, "switches": &m.switches,
 		"jit": &m.jit, "controlP50": &m.controlP50, "controlP99": &m.controlP99, "p50Ratio": &m.p50Ratio, "p99Ratio": &m.p99Ratio,
 		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes,
-		"deleted": &m.deleted, "downtime": &m.downtime, "offered": &m.offered, "seconds": &m.seconds, "repeated": &m.repeated}
+		"deleted": &m.deleted, "downtime": &m.downtime, "seconds": &m.seconds, "repeated": &m.repeated}
+}
+
+// MarshalJSON writes the figures that are not 0, and the problems.
+func (m sample) MarshalJSON() ([]byte, error) {
+	figures := m.fields()
+	maps.DeleteFunc(figures, func(_ string, value *float64) bool { return *value == 0 })
+	return json.Marshal(struct {
+		Figures  map[string]*float64
+		Problems []string `json:",omitempty"`
+	}{figures, m.problems})
 }
 
 func (m sample) describe(r *row) string {
+	if r == startRow {
+		return fmt.Sprintf("%.3f s to the first send  %.1f MiB", m.downtime, m.anon)
+	}
 	if r.setup.isOnVolume() {
 		return m.describeOnVolume()
 	}
@@ -86,6 +103,14 @@ func (m sample) describe(r *row) string {
 	return fmt.Sprintf("%7.2f µs %8.0f/s %5.0f MiB  p50 %5.2f ms  p99 %6.1f ms  %4.1f switches",
 		m.cpu, m.rate, m.anon, m.p50, m.p99, m.switches)
 }
+
+// sideError is the failure of one broker, as opposed to a failure of the command.
+type sideError struct {
+	side string
+	error
+}
+
+func (e sideError) Error() string { return e.side + ": " + e.error.Error() }
 
 type comparison struct {
 	options
@@ -111,11 +136,8 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 			return nil, fmt.Errorf("starting the control: %w", err)
 		}
 	}
-	for _, s := range c.sides {
-		if err := c.prepare(ctx, s, r); err != nil {
-			s.stop()
-			return nil, fmt.Errorf("preparing %s: %w", s.name, err)
-		}
+	if err := c.prepareSides(ctx, r); err != nil {
+		return nil, err
 	}
 	if samples, err = c.measureRounds(ctx, r); err != nil {
 		return nil, err
@@ -133,11 +155,31 @@ func (c *comparison) measureRow(ctx context.Context, r *row) (samples [][]sample
 	return samples, err
 }
 
+func (c *comparison) prepareSides(ctx context.Context, r *row) error {
+	for _, s := range c.sides {
+		if err := c.prepare(ctx, s, r); err != nil {
+			s.stop()
+			return sideError{s.name, fmt.Errorf("before the rounds: %w", err)}
+		}
+	}
+	return nil
+}
+
 func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, error) {
 	duration := c.duration
 	if r.isApplication() || r.hasNeighbour() {
 		duration = c.applicationDuration
 	}
+	return c.interleave(r, func(s *side) (sample, error) {
+		if err := touchMemory(r.addedBytes(duration)); err != nil {
+			return sample{}, err
+		}
+		return c.measure(ctx, s, r, duration)
+	})
+}
+
+// interleave calls measure for each side in each round, and returns the samples by side and round.
+func (c *comparison) interleave(r *row, measure func(*side) (sample, error)) ([][]sample, error) {
 	samples := make([][]sample, len(c.sides))
 	for round := range c.rounds {
 		for i := range c.sides {
@@ -145,13 +187,10 @@ func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, err
 				i = len(c.sides) - 1 - i
 			}
 			s := c.sides[i]
-			if err := touchMemory(touchedBytes * (1 + r.options("", 0).Size/2048)); err != nil {
-				return nil, err
-			}
-			m, err := c.measure(ctx, s, r, duration)
+			m, err := measure(s)
 			if err != nil {
 				defer s.stop()
-				return nil, fmt.Errorf("%s: %w\n%s", s.name, err, s.logs())
+				return nil, sideError{s.name, fmt.Errorf("%w\n%s", err, s.logs())}
 			}
 			fmt.Fprintf(os.Stderr, "%-13s %-9s %s  %s\n", r.name, s.name, m.describe(r), strings.Join(m.problems, "; "))
 			samples[i] = append(samples[i], m)
@@ -160,8 +199,21 @@ func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, err
 	return samples, nil
 }
 
+// addedBytes estimates the page cache that a run adds.
+func (r *row) addedBytes(duration time.Duration) int {
+	o := r.options("", 0)
+	if !r.isGenerated() || o.Backlog > 0 {
+		return touchedBytes
+	}
+	return touchedBytes * (1 + o.Size/2048) * max(1, int(duration/touchedDuration))
+}
+
 // prepare starts the broker if necessary, and warms it up with the row's load.
 func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
+	if r == startRow { // each run starts the broker
+		s.stop()
+		return nil
+	}
 	if r.setup.isOnVolume() {
 		return c.prepareOnVolume(ctx, s, r)
 	}
@@ -206,14 +258,17 @@ func (c *comparison) warmupOf(r *row) time.Duration {
 	return c.warm
 }
 
-// warmApache runs a kind of load that is new to this process for the whole warm-up time. A
-// variation of an earlier load runs until the JIT compiler is nearly done.
+// warmApache runs the row's load until the JIT compiler is nearly done. A kind of load that is new
+// to this process runs for one to two times the warm-up time, and a variation of an earlier load
+// for at most a quarter of the warm-up time.
 func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
-	isVariation := s.warmed[r.kind()]
+	shortest, longest := c.warmupOf(r), 2*c.warmupOf(r)
+	if s.warmed[r.kind()] {
+		shortest, longest = 0, c.warmupOf(r)/4
+	}
 	s.warmed[r.kind()] = true
-	warm := c.warmupOf(r)
 	var began time.Time
-	for {
+	for quietSteps := 0; ; {
 		m, err := c.measure(ctx, s, r, warmStep)
 		if err != nil {
 			return err
@@ -222,7 +277,12 @@ func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
 			began = time.Now().Add(-warmStep) // the first step also waits for the clients to start
 		}
 		fmt.Fprintf(os.Stderr, "%-13s warm-up   %7.2f µs, and %.0f %% of the CPU for the JIT compiler\n", r.name, m.cpu, 100*m.jit)
-		if time.Since(began) >= warm || isVariation && (m.jit < warmJITShare || time.Since(began) >= warm/4) {
+		quietSteps++
+		if m.jit >= warmJITShare {
+			quietSteps = 0
+		}
+		isWarm := quietSteps >= warmSteps && time.Since(began) >= shortest
+		if isWarm || time.Since(began) >= longest {
 			return nil
 		}
 	}
@@ -236,6 +296,10 @@ func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time
 		return c.measureTakeover(ctx, s)
 	case r.setup.isOnVolume():
 		return c.runOnVolume(ctx, s, r.volumeLoad, smallRate, duration)
+	case r == startRow:
+		return c.measureStart(ctx, s, duration)
+	case r == backlogRow:
+		m, err = c.measureBacklog(ctx, s, duration)
 	case r.isApplication():
 		m, err = c.measureApplication(ctx, s, r, duration)
 	case r.hasNeighbour():
@@ -283,8 +347,8 @@ func (c *comparison) measureGenerated(ctx context.Context, s *side, r *row, dura
 	}
 	m.jit = s.jitShare(jitBefore, after-before)
 	m.cpu, m.rate = (1-m.jit)*float64((after-before).Microseconds())/float64(messages), float64(messages)/elapsed.Seconds()
-	if r.offered > 0 {
-		m.offered = r.offered
+	m.seconds = elapsed.Seconds()
+	if rep.Consume != nil && o.Rate > 0 {
 		m.rate = rep.Consume.Rate // elapsed includes the query of dispatch, and a slow query would look like saturation
 	}
 	return m, err

@@ -23,7 +23,6 @@ type productionOptions struct {
 	memoryMiB                         uint64
 	longRounds                        int
 	queuesDuration, retentionDuration time.Duration
-	rateDuration                      time.Duration
 
 	cgroup cgroup // not a flag
 }
@@ -32,7 +31,7 @@ func (o *options) volumeProgram() string { return filepath.Join(o.keep, "volume"
 
 func productionCommand(ctx context.Context, arguments []string) error {
 	o := options{duration: 5 * time.Second, applicationDuration: 5 * time.Second, warm: 20 * time.Second}
-	pflag.StringVar(&o.keep, "keep", "", "keep the filled images and the samples in this directory, and use those that it has")
+	pflag.StringVar(&o.keep, "keep", "", "keep the filled images in this directory, and use those that it has")
 	pflag.BoolVar(&o.fillOnly, "fill", false, "only fill the images of the rows, which needs no idle machine; use it with --keep")
 	pflag.Float64Var(&o.logGB, "log-gb", 5, "size of the log on the volume")
 	pflag.Float64Var(&o.takeoverGB, "takeover-gb", 20, "size of the log in the row takeover")
@@ -40,9 +39,6 @@ func productionCommand(ctx context.Context, arguments []string) error {
 	pflag.IntVar(&o.longRounds, "long-rounds", 1, "replaces --rounds for the rows queues, retention and takeover")
 	pflag.DurationVar(&o.queuesDuration, "queues-duration", 65*time.Second, "length of one run of the row queues")
 	pflag.DurationVar(&o.retentionDuration, "retention-duration", 10*time.Minute, "length of one run of the row retention")
-	pflag.DurationVar(&o.rateDuration, "rate-duration", 2*time.Second, "length of one run at each rate of the row rates")
-	pflag.BoolVar(&o.write, "write", false, "publish the selected rows in "+resultsFile+" and "+ratesChartFile+
-		"; measure only the rows that have no saved samples")
 	selected, err := o.parse(arguments, productionRows)
 	if err == nil {
 		err = o.checkProduction(selected)
@@ -77,20 +73,13 @@ func (o *options) checkProduction(selected []*row) error {
 		return errors.New("each round of the row retention needs a full log file of 1.08 GB; raise --log-gb, or lower --long-rounds")
 	case o.fillOnly && o.keep == "":
 		return errors.New("--fill needs --keep, because the images would be deleted at once")
-	case o.write && (!o.apache || !slices.Contains(selected, ratesRow)):
-		return errors.New("--write needs Apache, and the row rates for its chart; leave out --apache=false, and add rates to --only")
 	}
 	return nil
 }
 
 func runProduction(ctx context.Context, o options, selected []*row) error {
-	saved := archive(filepath.Join(o.keep, "samples"))
-	if err := os.MkdirAll(string(saved), 0o755); err != nil {
+	if err := os.MkdirAll(o.keep, 0o755); err != nil {
 		return err
-	}
-	published := selected
-	if o.write {
-		selected = saved.missingRows(selected)
 	}
 	var host cleanup
 	defer host.undo()
@@ -98,21 +87,24 @@ func runProduction(ctx context.Context, o options, selected []*row) error {
 		return err
 	}
 	c := newComparison(o)
-	var sides []string
+	rep := &productionReport{runs: map[*row]string{}}
+	rep.conditions = o.describeProduction()
 	for _, s := range c.sides {
 		defer s.stop()
-		sides = append(sides, s.name)
+		rep.sides = append(rep.sides, s.name)
 	}
 	began := time.Now()
-	var measured []*row
 	var failures error
 	for _, r := range selected {
-		isSaved, err := c.forRow(r).measureAndSave(ctx, r, saved)
+		ofRow := c.forRow(r)
+		samples, err := ofRow.measureRow(ctx, r)
 		if ctx.Err() != nil {
-			return errors.Join(failures, fmt.Errorf("interrupted in the row %s", r.name))
+			failures = errors.Join(failures, fmt.Errorf("interrupted in the row %s", r.name))
+			break
 		}
-		if isSaved {
-			measured = append(measured, r)
+		if samples != nil { // even with problems, which the report lists
+			rep.results = append(rep.results, resultOf(r, samples))
+			rep.runs[r] = ofRow.describeRuns(r)
 		}
 		if err != nil { // the other rows still run
 			fmt.Fprintf(os.Stderr, "%s failed: %.300v\n", r.name, err)
@@ -120,18 +112,14 @@ func runProduction(ctx context.Context, o options, selected []*row) error {
 		}
 	}
 	fmt.Fprintf(os.Stderr, "finished in %v\n\n", time.Since(began).Round(time.Second))
-	rep, err := saved.report(sides, measured)
-	if err != nil {
-		return errors.Join(failures, err)
-	}
 	fmt.Print(rep.markdown())
-	if !o.write {
-		return failures
-	}
-	if len(measured) < len(selected) {
-		return errors.Join(failures, errors.New("--write has changed nothing, because a row has failed"))
-	}
-	return errors.Join(failures, saved.publish(published))
+	return failures
+}
+
+func (o *options) describeProduction() string {
+	return fmt.Sprintf("- Machine: %s.\n", sysio.Fingerprint(o.dir)) +
+		fmt.Sprintf("- On the volume: a log of %g GB, or %g GB for the takeover, and %d MiB of memory.\n",
+			o.logGB, o.takeoverGB, o.memoryMiB)
 }
 
 // prepareHost opens the cgroup, and builds the volume's program.
@@ -177,36 +165,8 @@ func (c comparison) forRow(r *row) *comparison {
 		c.duration = c.queuesDuration
 	case r.isApplication():
 		c.duration = c.applicationDuration
-	case r == ratesRow:
-		c.duration = c.rateDuration
 	}
 	return &c
-}
-
-// measureAndSave also saves samples that have problems, since the tables list the problems.
-func (c *comparison) measureAndSave(ctx context.Context, r *row, saved archive) (isSaved bool, err error) {
-	measure := c.measureRow
-	if r == ratesRow {
-		measure = c.measureRates
-	}
-	began := time.Now()
-	samples, failed := measure(ctx, r)
-	if samples == nil {
-		return false, failed
-	}
-	for i, s := range c.sides {
-		runs := series{Began: began, Runs: c.describeRuns(r), Machine: fmt.Sprint(sysio.Fingerprint(c.dir)), Samples: samples[i]}
-		if r.setup.isOnVolume() {
-			runs.Store = fmt.Sprintf("log of %g GB, %d MiB of memory", c.logGBOf(r.setup), c.memoryMiB)
-		}
-		if s.isApache() && r != takeoverRow {
-			runs.Apache = fmt.Sprintf("heap of %s, warm-up of %v", c.heap, c.warmupOf(r))
-		}
-		if err := saved.save(r, s.name, runs); err != nil {
-			return false, errors.Join(failed, err)
-		}
-	}
-	return true, failed
 }
 
 func (c *comparison) describeRuns(r *row) string {

@@ -6,7 +6,6 @@ var (
 	syncAloneRow = &row{name: "sync-alone", title: "SYNC_FLUSH, alone", setup: volumeSync, volumeLoad: volumeLoad{limits: standard}}
 
 	takeoverRow = &row{name: "takeover", title: "from Apache's clean stop", setup: volumeTakeover}
-	ratesRow    = &row{name: "rates", title: "rising rates"}
 
 	loneRow       = &row{name: "app-lone", title: "application, lone broker, 1,000/s", mode: "pull", applicationRate: 1000}
 	replicatedRow = &row{name: "app-replicated", title: "application, master of three replicas, 1,000/s", setup: replicated,
@@ -27,7 +26,6 @@ var productionRows = []*row{
 	{name: "app-loops", title: "application, threads for 16 cores, 1,000/s", setup: manyLoops, mode: "pull", applicationRate: 1000},
 	loneRow,
 	{name: "app-transaction", title: "application, transactions, 1,000/s", mode: "transaction", applicationRate: 1000},
-	ratesRow,
 }
 
 // hasControlOnVolume reports whether a second small application uses an idle broker during the row.

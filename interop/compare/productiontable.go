@@ -1,41 +1,18 @@
 package main
 
 import (
-	"cmp"
-	"errors"
 	"fmt"
-	"maps"
 	"math"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/dustin/go-humanize"
 )
 
-// productionReport shows saved samples. Its results do not include ratesRow.
+// productionReport shows the rows of "compare production", which differ in their rounds.
 type productionReport struct {
 	report
-	series map[*row][]series // by side
-}
-
-func (a archive) report(sides []string, rows []*row) (*productionReport, error) {
-	rep := &productionReport{report: report{sides: sides}, series: map[*row][]series{}}
-	for _, r := range rows {
-		res := result{row: r}
-		for _, side := range sides {
-			runs, err := a.load(r, side)
-			if err != nil {
-				return nil, err
-			}
-			rep.series[r] = append(rep.series[r], runs)
-			res.medians = append(res.medians, medianOf(runs.Samples))
-		}
-		if r != ratesRow {
-			rep.results = append(rep.results, res)
-		}
-	}
-	return rep, nil
+	runs map[*row]string // their number and length
 }
 
 func (rep *productionReport) where(isShown func(*row) bool) []result {
@@ -77,28 +54,13 @@ func (rep *productionReport) baselineColumn(title, field string) column {
 	})
 }
 
-// runs states the rounds of a row, and says so if the sides were measured by different commands.
-func (rep *productionReport) runs(r *row) string {
-	measured := slices.DeleteFunc(slices.Clone(rep.series[r]), func(s series) bool { return len(s.Samples) == 0 })
-	var texts []string
-	isInterleaved := true
-	for _, s := range measured {
-		texts = append(texts, s.Runs)
-		isInterleaved = isInterleaved && s.Began.Equal(measured[0].Began)
-	}
-	if isInterleaved {
-		return texts[0]
-	}
-	return strings.Join(texts, " / ") + ", not interleaved"
-}
-
 // section returns a table with a heading, or nothing if none of its rows was measured.
 func (rep *productionReport) section(heading string, isShown func(*row) bool, columns ...column) string {
 	results := rep.where(isShown)
 	if len(results) == 0 {
 		return ""
 	}
-	columns = append(columns, column{"rounds", func(res result) string { return rep.runs(res.row) }})
+	columns = append(columns, column{"rounds", func(res result) string { return rep.runs[res.row] }})
 	return "\n### " + heading + "\n\n" + render("workload", results, columns)
 }
 
@@ -120,45 +82,5 @@ func (rep *productionReport) markdown() string {
 		rep.section("Replicas, more threads and transactions", (*row).isApplication,
 			slices.Concat([]column{cpu}, rep.apacheRatio(), rep.earlierRatio(),
 				[]column{rep.baselineColumn("÷ lone broker", "cpu"), p50, p99, fieldColumn("thread switches", figure, "switches")})...) +
-		rep.conditionList() +
-		rep.ratesSection()
-}
-
-// conditionList states the conditions and the problems of the rows.
-func (rep *productionReport) conditionList() string {
-	text := "\n### Conditions\n\n" +
-		rep.condition("Machine", func(s series) string { return s.Machine }) +
-		rep.condition("On the volume", func(s series) string { return s.Store }) +
-		rep.condition("Apache", func(s series) string { return s.Apache })
-	return text + rep.problemList("- ", rep.results)
-}
-
-// condition states the most common value of a condition, and every other value with its rows.
-func (rep *productionReport) condition(name string, valueOf func(series) string) (text string) {
-	titles := map[string][]string{} // of the rows, by value
-	for _, r := range productionRows {
-		for _, s := range rep.series[r] {
-			if value := valueOf(s); value != "" {
-				titles[value] = slices.Compact(append(titles[value], `"`+r.title+`"`))
-			}
-		}
-	}
-	byFrequency := func(a, b string) int { return cmp.Or(len(titles[b])-len(titles[a]), cmp.Compare(a, b)) }
-	for i, value := range slices.SortedFunc(maps.Keys(titles), byFrequency) {
-		if i == 0 {
-			text = fmt.Sprintf("- %s: %s.\n", name, value)
-		} else {
-			text += fmt.Sprintf("  - But in %s: %s.\n", strings.Join(titles[value], ", "), value)
-		}
-	}
-	return text
-}
-
-// publish replaces the results in the documents with the saved samples of rows.
-func (a archive) publish(rows []*row) error {
-	rep, err := a.report(publishedSides, rows)
-	if err != nil {
-		return fmt.Errorf("--write has changed nothing: %w", err)
-	}
-	return errors.Join(publish("production", rep.markdown()), os.WriteFile(ratesChartFile, rep.ratesChart(), 0o644))
+		"\n### Conditions\n\n" + rep.conditions + rep.problemList("- ", rep.results)
 }

@@ -6,16 +6,18 @@ import (
 	"strings"
 )
 
-// The files that --write changes. The README's few figures are copied from resultsFile by hand.
+// The files that --write changes.
 const (
-	resultsFile    = "docs/reference/performance.md"
-	ratesChartFile = "docs/images/rates.svg"
-	drawsChartFile = "docs/images/draws.svg"
+	readmeFile        = "README.md"
+	chineseReadmeFile = "docs/zh/README.md"
+	resultsFile       = "docs/reference/performance.md"
+	readmeChartFile   = "docs/images/results.svg"
+	drawsChartFile    = "docs/images/draws.svg"
 )
 
-// publish replaces the part of resultsFile that belongs to one benchmark.
-func publish(benchmark, text string) error {
-	page, err := os.ReadFile(resultsFile)
+// publish replaces the part of a page that belongs to one benchmark.
+func publish(file, benchmark, text string) error {
+	page, err := os.ReadFile(file)
 	if err != nil {
 		return err
 	}
@@ -24,7 +26,7 @@ func publish(benchmark, text string) error {
 	before, rest, _ := strings.Cut(string(page), begin)
 	_, after, found := strings.Cut(rest, end)
 	if !found {
-		return fmt.Errorf("%s lacks the lines %q and %q, between which the results belong", resultsFile, begin, end)
+		return fmt.Errorf("%s lacks the lines %q and %q, between which the results belong", file, begin, end)
 	}
-	return os.WriteFile(resultsFile, []byte(before+begin+"\n"+text+end+after), 0o644)
+	return os.WriteFile(file, []byte(before+begin+"\n"+text+end+after), 0o644)
 }

@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"fmt"
 	"html"
+	"math"
 	"slices"
 	"strconv"
-	"strings"
 
 	"peregrine/bench"
 )
@@ -24,17 +24,22 @@ type result struct {
 	medians []sample // by side, with the problems of all rounds
 }
 
-// add records a row's samples, by side and round, at its place in rows.
-func (rep *report) add(r *row, samples [][]sample) {
+// resultOf summarizes a row's samples, which are by side and round.
+func resultOf(r *row, samples [][]sample) result {
 	res := result{row: r}
 	for _, rounds := range samples {
 		res.medians = append(res.medians, medianOf(rounds))
 	}
+	return res
+}
+
+// add records a row's samples, by side and round, at its place in rows.
+func (rep *report) add(r *row, samples [][]sample) {
 	table := &rep.results
 	if r.hasNeighbour() {
 		table = &rep.neighbours
 	}
-	*table = append(*table, res)
+	*table = append(*table, resultOf(r, samples))
 	slices.SortFunc(*table, func(a, b result) int { return slices.Index(rows, a.row) - slices.Index(rows, b.row) })
 }
 
@@ -72,40 +77,31 @@ func figure(v float64) string {
 const (
 	chartWidth  = 860
 	chartMargin = 24
-	legendLeft  = 320
-	legendPitch = 135
 	barHeight   = 11
 )
 
-// chart is an SVG image that is being drawn. The name of a side is the class for its colour.
+// chart is an SVG image that is being drawn.
 type chart struct{ bytes.Buffer }
 
-// newChart draws the title and the legend. A chart has its own background, because a page's theme
-// need not be the one that an image sees.
-func newChart(title, note string, height int, sides []string) *chart {
+// newChart draws the title and a note. A chart has its own background, because a page's theme need
+// not be the theme that an image sees.
+func newChart(title, note string, height int) *chart {
 	c := &chart{}
 	fmt.Fprintf(c, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%[1]d" height="%[2]d" role="img">
 <title>%[3]s</title>
 <style>
 text { font: 13px -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .title { font-size: 16px } .title, .ratio { font-weight: 600 } .note { font-size: 11px; fill: #59636e }
-.card { fill: #ffffff; stroke: #d1d9e0 } .Apache { color: #9aa4af } .earlier { color: #a5cdf7 } .peregrine { color: #0969da }
-rect, circle { fill: currentColor } .line { fill: none; stroke: currentColor; stroke-width: 2 } .loss { color: #e5534b }
+.card { fill: #ffffff; stroke: #d1d9e0 } .gain { fill: #0969da } .loss { fill: #e5534b }
 @media (prefers-color-scheme: dark) {
 text { fill: #f0f6fc } .note { fill: #9198a1 }
-.card { fill: #0d1117; stroke: #3d444d } .Apache { color: #656c76 } .earlier { color: #24507f } .peregrine { color: #4493f8 }
+.card { fill: #0d1117; stroke: #3d444d } .gain { fill: #4493f8 }
 }
 </style>
 `, chartWidth, height, title)
 	c.rect("card", 1, 1, chartWidth-2, height-2)
 	c.text("title", "start", chartMargin, 36, title)
 	c.text("note", "start", chartMargin, 54, note)
-	legend := strings.NewReplacer(apacheName, apacheName+" "+apacheVersion, earlierName, "earlier peregrine")
-	for i, name := range sides {
-		x := legendLeft + i*legendPitch
-		c.rect(name, x, 44, barHeight, barHeight)
-		c.text("label", "start", x+barHeight+6, 54, legend.Replace(name))
-	}
 	return c
 }
 
@@ -118,3 +114,19 @@ func (c *chart) rect(class string, x, y, width, height int) {
 }
 
 func (c *chart) finish() []byte { return append(c.Bytes(), "</svg>\n"...) }
+
+// ratioBar draws a bar from x, and the ratio on the other side of x. A ratio of 10 is perTen pixels
+// long, and no bar is longer than limit. The ratio 0 means that there is no figure.
+func (c *chart) ratioBar(x, y int, ratio float64, perTen, limit int) {
+	if ratio == 0 {
+		return
+	}
+	width := min(1+int(math.Abs(math.Log10(ratio))*float64(perTen)), limit)
+	if ratio < 1 {
+		c.rect("loss", x-width, y, width, barHeight)
+		c.text("ratio", "start", x+5, y+barHeight-1, figure(ratio))
+		return
+	}
+	c.rect("gain", x, y, width, barHeight)
+	c.text("label", "end", x-5, y+barHeight-1, figure(ratio))
+}

@@ -50,14 +50,14 @@ func TestNeighbourRowsHaveTheirOwnTable(t *testing.T) {
 }
 
 func TestEachBenchmarkReplacesOnlyItsPartOfThePage(t *testing.T) {
-	enterCopyOfThePage(t)
-	for _, benchmark := range []string{"compare", "production", "draws"} {
-		must(t, publish(benchmark, "old "+benchmark+"\n"))
+	enterCopyOfThePages(t)
+	for _, benchmark := range []string{"readme", "draws"} {
+		must(t, publish(resultsFile, benchmark, "old "+benchmark+"\n"))
 	}
 	before := readText(t, resultsFile)
-	testutil.Contains(t, "the page", before, "# Performance", "old compare", "old production", "old draws")
-	must(t, publish("production", "new\n"))
-	testutil.Equal(t, "the page", readText(t, resultsFile), strings.Replace(before, "old production", "new", 1))
+	testutil.Contains(t, "the page", before, "# Performance", "old readme", "old draws")
+	must(t, publish(resultsFile, "readme", "new\n"))
+	testutil.Equal(t, "the page", readText(t, resultsFile), strings.Replace(before, "old readme", "new", 1))
 }
 
 func TestAnApplicationRunMustDeliverEverythingAtItsRate(t *testing.T) {

@@ -42,8 +42,6 @@ type row struct {
 	applicationRate int
 	// neighbour is the name of a bench.Neighbour. If it is set, the load is `bench neighbours`.
 	neighbour string
-	// offered is set, in messages per second, in a step of the rising rates.
-	offered float64
 	// volumeLoad is the load if the setup is on a volume.
 	volumeLoad
 }
@@ -72,14 +70,28 @@ func (r *row) kind() string {
 // Rows with producers and consumers run at a fixed rate, so that every broker does the same work.
 var rows = slices.Concat(fewQueueRows, neighbourRows(), manyQueueRows)
 
+// The rows that the README has too.
+var (
+	pullApplicationRow = &row{name: "app-pull", title: "application, Remoting pull, 3,000/s", setup: withGRPC,
+		mode: "pull", applicationRate: 3000}
+	popApplicationRow = &row{name: "app-pop", title: "application, Remoting POP, 2,000/s", setup: withGRPC,
+		mode: "pop", applicationRate: 2000}
+	grpcApplicationRow = &row{name: "app-grpc", title: "application, gRPC over TLS, 1,000/s", setup: withGRPC,
+		mode: "grpc", applicationRate: 1000}
+	pipelinedRow = &row{name: "4-queues", title: "pipelined send, 4 queues", mode: "send",
+		change: func(o *bench.Options) { o.Queues = 4 }}
+	syncRow = &row{name: "sync", title: "pipelined send, SYNC_FLUSH", setup: syncFlush, mode: "send",
+		change: func(o *bench.Options) { o.Queues = 4 }}
+)
+
 var fewQueueRows = []*row{
-	{name: "app-pull", title: "application, Remoting pull, 3,000/s", setup: withGRPC, mode: "pull", applicationRate: 3000},
-	{name: "app-pop", title: "application, Remoting POP, 2,000/s", setup: withGRPC, mode: "pop", applicationRate: 2000},
-	{name: "app-grpc", title: "application, gRPC over TLS, 1,000/s", setup: withGRPC, mode: "grpc", applicationRate: 1000},
+	pullApplicationRow,
+	popApplicationRow,
+	grpcApplicationRow,
 	{name: "grpc-send", title: "pipelined gRPC send", setup: withGRPC, mode: "send"},
 	{name: "grpc-receive", title: "pipelined gRPC receive and acknowledge", setup: withGRPC, mode: "pull"},
-	{name: "4-queues", title: "pipelined send, 4 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
-	{name: "sync", title: "pipelined send, SYNC_FLUSH", setup: syncFlush, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	pipelinedRow,
+	syncRow,
 	{name: "secured", title: "pipelined send, ACL and TLS", setup: secured, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
 	{name: "pair", title: "pipelined send, SYNC_MASTER and slave", setup: paired, mode: "send",
 		change: func(o *bench.Options) { o.Queues = 4 }},

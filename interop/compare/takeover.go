@@ -66,25 +66,34 @@ func (c *comparison) measureTakeover(ctx context.Context, s *side) (m sample, er
 		return m, err
 	}
 	defer s.volume.limit(unlimited) // limits would only slow the cleanup down
-	process, addr, err := s.launch(&c.options)
-	if err != nil {
+	if m.downtime, err = s.timeStart(ctx, &c.options); err != nil {
 		return m, err
 	}
+	after, err := s.served()
+	m.setServed(before, after, m.downtime)
+	return m, err
+}
+
+// timeStart starts a broker, and returns the seconds until the broker has acknowledged a send.
+func (s *side) timeStart(ctx context.Context, o *options) (float64, error) {
+	process, addr, err := s.launch(o)
+	if err != nil {
+		return 0, err
+	}
+	s.pid = process.Pid()
 	s.later(func() error { return process.Stop(syscall.SIGKILL, drainMax) })
 	began := time.Now()
 	for sendOnce(addr, 0, 0) != nil {
 		if err := errors.Join(ctx.Err(), checkRunning(process)); err != nil {
-			return m, err
+			return 0, err
 		}
 		if time.Since(began) > takeoverMax {
-			return m, fmt.Errorf("no send was acknowledged within %v\n%s", takeoverMax, interop.LogTail(process.LogFile))
+			return 0, fmt.Errorf("no send was acknowledged within %v\n%s", takeoverMax, interop.LogTail(process.LogFile))
 		}
-		time.Sleep(pollInterval)
+		// The pauses are short at first, because peregrine starts within a few pollIntervals.
+		time.Sleep(min(time.Millisecond+time.Since(began)/100, pollInterval))
 	}
-	m.downtime = time.Since(began).Seconds()
-	after, err := s.served()
-	m.setServed(before, after, m.downtime)
-	return m, err
+	return time.Since(began).Seconds(), nil
 }
 
 // launch starts a broker without waiting for it. No name server is started, because the name

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/testutil"
 	"peregrine/interop"
 )
 
@@ -24,10 +25,10 @@ func (h *hosts) runBenchmark(name, command string) {
 func TestPageReadmeBenchmark(t *testing.T) {
 	h := newHosts(t, "laptop")
 	h.sh("laptop", "systemctl start peregrine; mkdir -p bin; ln -s $(command -v peregrine) bin/; peregrine health --wait 1m")
-	for command := range strings.Lines(interop.FindBlock(t, "../README.md", "--profile").Text) {
-		h.runBenchmark("laptop", command)
-	}
+	h.runBenchmark("laptop", interop.FindBlock(t, "../README.md", "--profile").Text)
 	h.sh("laptop", "grep -qi 'flame' prof/report.html")
+	plan := h.sh("laptop", interop.FindBlock(t, "../README.md", "bench plan").Text)
+	testutil.Contains(t, "the plan", plan, "calculated machine")
 }
 
 // This does not run beside other suites, because it sends at full speed.

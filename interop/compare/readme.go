@@ -1,0 +1,173 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/pflag"
+
+	"peregrine/bench"
+	"peregrine/internal/sysio"
+)
+
+const (
+	// Published figures need rounds of readmeDuration. In shorter rounds, a single pause of the
+	// machine decides a p99, and the periodic work of a broker may not occur at all.
+	readmeDuration = 15 * time.Second
+	readmeRounds   = 3
+	// fourLoopsName names a further peregrine in the application rows. A server usually has several
+	// event loops, but a small machine has only one by default.
+	fourLoopsName = "4-loops"
+)
+
+// The rows that only the README has. Their titles are in readmeLines.
+var (
+	largeGRPCRow = &row{name: "grpc-large", setup: withGRPC, mode: "pull", change: func(o *bench.Options) {
+		o.Size = 256 << 10
+		o.Backlog = 4000
+		o.PullBatch = 8 // a response of 32 such messages would exceed the largest frame of Apache
+	}}
+	backlogRow = &row{name: "backlog", mode: "catchup", change: func(o *bench.Options) { o.Size = bodyBytes }}
+	startRow   = &row{name: "start"}
+)
+
+// readmeRows run in this order. Consecutive rows with the same setup share Apache's process.
+var readmeRows = []*row{pullApplicationRow, popApplicationRow, grpcApplicationRow, largeGRPCRow,
+	highestRateRow, backlogRow, pipelinedRow, syncRow, startRow}
+
+func parseReadme(arguments []string) (o options, selected []*row, err error) {
+	o.rounds = readmeRounds
+	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
+	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure, by name or by a pattern: "+rowNames(readmeRows)+" (default: all)")
+	pflag.DurationVar(&o.duration, "duration", readmeDuration, "length of one round")
+	pflag.DurationVar(&o.warm, "warm", 40*time.Second, "Apache's shortest warm-up for each kind of load, which an application row triples")
+	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
+	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores, which need about 30 GB")
+	pflag.BoolVar(&o.write, "write", false, "publish the results in both READMEs, "+resultsFile+" and "+readmeChartFile)
+	if err := pflag.CommandLine.Parse(arguments); err != nil {
+		return o, nil, err
+	}
+	if o.duration <= 0 || pflag.NArg() > 0 {
+		return o, nil, errors.New("expected only flags, and a positive --duration; see --help")
+	}
+	if o.write && (len(o.only) > 0 || o.duration < readmeDuration) {
+		return o, nil, fmt.Errorf("--write publishes all rows of one run, with rounds of at least %v; "+
+			"leave out --only and --duration", readmeDuration)
+	}
+	o.applicationDuration = o.duration
+	selected, err = selectRows(readmeRows, o.only)
+	return o, selected, err
+}
+
+// readmeCommand measures the README's table. A row that fails does not stop the other rows, and is
+// published as failed.
+func readmeCommand(ctx context.Context, arguments []string) error {
+	o, selected, err := parseReadme(arguments)
+	if err != nil {
+		return usageError{err}
+	}
+	if o.dir, err = os.MkdirTemp(o.dir, "peregrine-compare-"); err != nil {
+		return err
+	}
+	defer os.RemoveAll(o.dir)
+	apache := &side{name: apacheName}
+	defer apache.stop()
+	began := time.Now()
+	rep := newReadmeReport()
+	for _, r := range selected {
+		c := &comparison{options: o, sides: []*side{apache, {name: peregrineName, binary: o.binary}}}
+		if r.isApplication() {
+			c.sides = append(c.sides, &side{name: fourLoopsName, binary: o.binary, loops: 4})
+		}
+		fmt.Fprintln(os.Stderr, time.Now().Format(time.TimeOnly), "row", r.name)
+		c.measureReadmeRow(ctx, r, rep)
+		if ctx.Err() != nil {
+			fmt.Print(rep.markdown())
+			return fmt.Errorf("interrupted in the row %s; nothing was published", r.name)
+		}
+	}
+	rep.conditions = fmt.Sprintf("%d interleaved rounds of %v on %s. Apache has a heap of %s. The run took %.0f minutes.\n",
+		o.rounds, o.duration, sysio.Fingerprint(o.dir), o.heap, time.Since(began).Minutes())
+	fmt.Print(rep.markdown())
+	if o.write {
+		err = rep.publish()
+	}
+	return errors.Join(err, rep.failure())
+}
+
+// measureReadmeRow adds a row to the report, and stops the row's peregrines. Apache keeps running,
+// so that it stays warm for the next row.
+func (c *comparison) measureReadmeRow(ctx context.Context, r *row, rep *readmeReport) {
+	var samples [][]sample
+	var err error
+	if r == highestRateRow {
+		samples, err = c.measureHighestRate(ctx, &rep.p99Bound)
+	} else {
+		samples, err = c.measureRow(ctx, r)
+	}
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "%s: %v\n", r.name, err)
+	}
+	for i, s := range c.sides {
+		if samples != nil {
+			rep.add(r, s.name, samples[i])
+		} else {
+			rep.addError(r, s.name, err)
+		}
+		if !s.isApache() {
+			s.stop()
+		}
+	}
+}
+
+// measureBacklog reads the backlog from the disk again and again, until the passes together have
+// lasted for the duration. A backlog that lasts so long in one pass would not fit on a small disk.
+func (c *comparison) measureBacklog(ctx context.Context, s *side, duration time.Duration) (total sample, err error) {
+	const passMax = 10 * time.Minute
+	var messages, cpu, jit float64
+	for total.seconds < duration.Seconds() {
+		if err := bench.EvictLog(s.pid, s.logDir()); err != nil {
+			return total, err
+		}
+		readBefore := diskReads(s.pid)
+		m, err := c.measureGenerated(ctx, s, backlogRow, passMax, "")
+		if err != nil {
+			return total, err
+		}
+		received := m.rate * m.seconds
+		if read := diskReads(s.pid) - readBefore; float64(read) < received*bodyBytes/2 {
+			return total, fmt.Errorf("only %d MB of the backlog came from the disk; give --dir a directory on a real disk", read/1e6)
+		}
+		messages += received
+		cpu += m.cpu * received
+		jit += m.jit * received
+		total.seconds += m.seconds
+		total.problems = append(total.problems, m.problems...)
+	}
+	total.rate = messages / total.seconds
+	total.cpu = cpu / messages
+	total.jit = jit / messages
+	return total, nil
+}
+
+// measureStart starts a broker on an empty store, and measures the time to its first acknowledged
+// send. It reads the broker's memory after the broker has then been idle for the duration.
+func (c *comparison) measureStart(ctx context.Context, s *side, duration time.Duration) (m sample, err error) {
+	defer s.stop()
+	if err := s.createDir(&c.options, asyncFlush); err != nil {
+		return m, err
+	}
+	if m.downtime, err = s.timeStart(ctx, &c.options); err != nil {
+		return m, err
+	}
+	if err := sleepUntil(ctx, time.Now().Add(duration)); err != nil {
+		return m, err
+	}
+	anon, err := sysio.RssAnonOf(s.pid)
+	m.anon = float64(anon) / (1 << 20)
+	return m, err
+}

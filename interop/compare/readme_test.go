@@ -1,0 +1,116 @@
+package main
+
+import (
+	"encoding/xml"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/internal/testutil"
+)
+
+// completeReport has every row, and peregrine is twice as good as Apache in each.
+func completeReport() *readmeReport {
+	rep := newReadmeReport()
+	for _, line := range readmeLines {
+		rep.add(line.row, apacheName, []sample{{cpu: 20, rate: 500, downtime: 2, anon: 8}})
+		rep.add(line.row, line.side, []sample{{cpu: 10, rate: 1000, downtime: 1, anon: 4}})
+	}
+	return rep
+}
+
+func TestEveryRowOfTheReadmeHasALine(t *testing.T) {
+	shown := completeReport().samples
+	testutil.Equal(t, "the rows with a line", len(shown), len(readmeRows))
+	for _, r := range readmeRows {
+		if shown[r] == nil {
+			t.Errorf("no line shows the row %s", r.name)
+		}
+	}
+}
+
+func TestOneRunWritesBothTablesAndTheChart(t *testing.T) {
+	enterCopyOfThePages(t)
+	rep := completeReport()
+	rep.p99Bound = 20
+	rep.add(popApplicationRow, fourLoopsName, []sample{{cpu: 30}, {cpu: 90}, {cpu: 40}})
+	must(t, rep.publish())
+	testutil.Contains(t, "the README", readText(t, readmeFile),
+		"POP | 20 µs | 10 µs | 2.0 |\n| … with four event loops | 20 µs | 40 µs | 0.50 |",
+		"under 20 ms | 500/s | 1,000/s | 2.0 |", "| 2,000 ms | 1,000 ms | 2.0 |")
+	testutil.Contains(t, "the Chinese README", readText(t, chineseReadmeFile), "事件循环 | 20 µs | 40 µs | 0.50 |")
+	testutil.Contains(t, "the results", readText(t, resultsFile), "| 30 µs to 90 µs |")
+	image := readText(t, readmeChartFile)
+	must(t, xml.Unmarshal([]byte(image), &struct{}{}))
+	testutil.Equal(t, "the red bars", strings.Count(image, `class="loss"`), 1)
+	testutil.Equal(t, "the blue bars", strings.Count(image, `class="gain"`), len(readmeLines)-1)
+}
+
+func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
+	withApache := func(m sample) func(*readmeReport) {
+		return func(rep *readmeReport) { rep.add(syncRow, apacheName, []sample{m}) }
+	}
+	withError := func(err error) func(*readmeReport) {
+		return func(rep *readmeReport) {
+			rep.addError(syncRow, apacheName, err)
+			rep.addError(syncRow, peregrineName, err)
+		}
+	}
+	for name, c := range map[string]struct {
+		change    func(*readmeReport)
+		cells     string
+		hasFailed bool
+	}{
+		"lost message": {withApache(sample{rate: 500, problems: []string{"1 not received"}}), "**failed** | 1,000/s | –", true},
+		"flow control": {withApache(sample{rate: 500, problems: []string{"7 failed with 2 SYSTEM_BUSY"}}),
+			"500/s | 1,000/s | 2.0", false},
+		"cold JVM":       {withApache(sample{rate: 500, jit: 0.2}), "500/s (not warm) | 1,000/s | 2.0", false},
+		"broker's error": {withError(sideError{peregrineName, errors.New("exited")}), "– | **failed** | –", true},
+		"other error":    {withError(errors.New("no JDK")), "**failed** | **failed** | –", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			rep := completeReport()
+			c.change(rep)
+			testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | "+c.cells+" |")
+			testutil.Equal(t, "the command fails", rep.failure() != nil, c.hasFailed)
+			testutil.Equal(t, "the chart shows a failure", strings.Contains(string(rep.chart()), "FAILED"), c.hasFailed)
+		})
+	}
+}
+
+func TestHighestRateMustLastForAWholeRound(t *testing.T) {
+	search := rateSearch{p99Bound: 10, run: func(rate float64, duration time.Duration) (sample, error) {
+		hasPause := rate <= 2000
+		isTooHigh := rate > 50_000 || duration == readmeDuration && rate > 20_000
+		if rate > 100_000 {
+			t.Fatalf("the search went on to %.0f messages/s, although the broker was overloaded at 100,000", rate)
+		}
+		if hasPause || isTooHigh {
+			return sample{rate: rate, p50: rate / 10_000, p99: 10}, nil
+		}
+		return sample{rate: rate, p99: 9}, nil
+	}}
+	must(t, search.climb())
+	testutil.Equal(t, "the rate of the short runs", offeredRates[search.next], 50_000)
+	m, err := search.round(readmeDuration)
+	must(t, err)
+	testutil.Equal(t, "the rate of the round", m.rate, 20_000)
+}
+
+func TestLossAtARateThatIsTooHighStillFailsTheRow(t *testing.T) {
+	search := rateSearch{p99Bound: 10, run: func(rate float64, _ time.Duration) (sample, error) {
+		if rate > 4000 {
+			return sample{problems: []string{"1 not received"}}, nil
+		}
+		return sample{rate: rate, p99: 1}, nil
+	}}
+	testutil.Contains(t, "the error", fmt.Sprint(search.climb()), "at 5,000 messages/s", "1 not received")
+}
+
+func TestBoundIsTheLowestThatTheControlKeeps(t *testing.T) {
+	for p99, want := range map[float64]float64{0.5: 10, 10: 20, 35: 50, 5000: 1000} {
+		testutil.Equal(t, fmt.Sprint("the bound for ", p99), boundAbove(p99), want)
+	}
+}
