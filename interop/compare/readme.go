@@ -29,7 +29,7 @@ var (
 	largeGRPCRow = &row{name: "grpc-large", setup: withGRPC, mode: "pull", change: func(o *bench.Options) {
 		o.Size = 256 << 10
 		o.Backlog = 4000
-		o.PullBatch = 8 // a response of 32 such messages would exceed the largest frame of Apache
+		o.PullBatch = 8 // keeps a response within requestBytesMax, as the draws do
 	}}
 	backlogRow = &row{name: "backlog", mode: "catchup", change: func(o *bench.Options) { o.Size = bodyBytes }}
 	startRow   = &row{name: "start"}
