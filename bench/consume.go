@@ -32,6 +32,8 @@ type GroupResult struct {
 	Foreign    uint64 `json:"foreign"`   // messages that this run did not send
 }
 
+func (g GroupResult) hasFailed() bool { return g.Lost+g.Duplicates+g.Corrupt > 0 }
+
 // groupResults compares the messages received with those sent. The workers must have stopped.
 func groupResults(r *run, workers []*worker) []GroupResult {
 	results := make([]GroupResult, len(r.groups))

@@ -8,8 +8,10 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -154,6 +156,32 @@ func TestSweepRetriesFailedStep(t *testing.T) {
 	// The rate may still fail on a busy machine, but not because of the one error.
 	if len(s.Points) != 1 || strings.Contains(s.Points[0].Why, "failed") {
 		t.Errorf("%+v", s.Points)
+	}
+}
+
+// The broker mishandles only its first delivery, so the retry of that step has no such failure.
+func TestSweepFailsIfOneStepMishandlesAMessage(t *testing.T) {
+	for failure, mishandle := range map[string]func(offsets []int) []int{
+		"did not receive 1 acknowledged": func(offsets []int) []int { return offsets[1:] },
+		"received 1 duplicate":           func(offsets []int) []int { return append(offsets, offsets[0]) },
+	} {
+		t.Run(failure, func(t *testing.T) {
+			t.Parallel()
+			var first sync.Once
+			f := startFakeBroker(t, func(f *fakeBroker) {
+				f.deliver = func(_ int32, offsets []int) []int {
+					first.Do(func() { offsets = mishandle(offsets) })
+					return offsets
+				}
+			})
+			arguments := "sweep e2e --from 200 --up-to 200 --p99 10s --warmup 0s --duration 300ms --hold 1s --drain 2s " +
+				"--queues 1 --pull-connections 1 --addr " + f.addr()
+			var stdout, stderr bytes.Buffer
+			code := runBench(strings.Fields(arguments), &stdout, &stderr)
+			if code != exit.Failed || !regexp.MustCompile("FAILED.* at 200 messages/s: .*"+failure).Match(stdout.Bytes()) {
+				t.Errorf("exit code %d, want %d and the failure %q in the report:\n%s\n%s", code, exit.Failed, failure, &stdout, &stderr)
+			}
+		})
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"io"
 	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -32,6 +33,10 @@ type sweep struct {
 	Hold      *Report       `json:"hold,omitempty"`
 	HoldTimes []SweepPoint  `json:"holds,omitempty"` // all confirmation attempts
 	Ended     string        `json:"ended,omitempty"` // reason for ending early
+
+	// Failures describe the steps in which a message was lost, duplicated or corrupt. Any entry
+	// makes the exit code 1, even if a retry or a lower rate has passed.
+	Failures []string `json:"failures,omitempty"`
 
 	first *Report
 	upTo  float64 // upper bound of the search
@@ -111,7 +116,7 @@ confirm it with a longer run. --duration applies to each step. The default workl
 		if err := out.write(stdout, stderr, s.write, s, s.page); err != nil {
 			return err
 		}
-		if s.Largest == 0 {
+		if s.Largest == 0 || len(s.Failures) > 0 {
 			return errChecksFailed
 		}
 		return nil
@@ -216,6 +221,9 @@ func (s *sweep) try(ctx context.Context, o Options, rate float64, notes io.Write
 		s.Conditions = &rep.Conditions
 	}
 
+	if rep.Consume != nil && slices.ContainsFunc(rep.Consume.Groups, GroupResult.hasFailed) {
+		s.Failures = append(s.Failures, fmt.Sprintf("at %s messages/s: %s", grouped(int64(rate)), strings.Join(rep.Failures, "; ")))
+	}
 	p := s.evaluate(rate, rep)
 	why := ""
 	if !p.Good {
@@ -314,7 +322,7 @@ func (s *sweep) write(w io.Writer, markdown bool) {
 	s.first.writeConditions(w)
 	fmt.Fprintf(w, "\n%s\n\n- %s\n", render(s.table(), markdown), s.summary())
 	s.findings().write(w)
-	problems("", s.warnings(), nil).write(w)
+	problems("", s.warnings(), s.Failures).write(w)
 	s.Hold.writeProfile(w, markdown)
 }
 
@@ -335,6 +343,7 @@ func (s *sweep) page() *page {
 	p.Title = "sweep: " + s.summary()
 	p.Results = s.findings()
 	p.Warnings = s.warnings()
+	p.Failures = s.Failures
 	p.setFlame(s.Hold)
 	p.add(s.table())
 	for _, x := range s.Points {
