@@ -15,8 +15,8 @@ import (
 
 const (
 	// oldCommit has the code and the chart of the last release, from which users upgrade.
-	oldCommit  = "ae3ec2d2bfbc3ac8b35905ba0c1627d7782558f0"
-	oldVersion = "0.3.0"
+	oldCommit  = "561da1b4f8eb32e83e1a7668ef6133c62d189997"
+	oldVersion = "0.4.0"
 )
 
 // kubernetesPackages come from conda-forge, because Debian has no kubelet and no control plane.
