@@ -160,6 +160,9 @@ func (c *comparison) failures() []string {
 	if c.Ended != "" {
 		all = append(all, fmt.Sprintf("ended early, after %d rounds: %s", len(c.A), c.Ended))
 	}
+	if c.Profiled != nil && c.Profiled.mishandled != "" {
+		all = append(all, "the run for --profile had "+c.Profiled.mishandled)
+	}
 	for _, side := range [][]*Report{c.A, c.B} {
 		for _, s := range (&runs{Rounds: side}).failures() {
 			all = append(all, side[0].Conditions.Brokers[0].Addr+", "+s)

@@ -1,5 +1,7 @@
 package bench
 
+import "fmt"
+
 // consumeKind selects the behavior of a run's consumers.
 type consumeKind uint8
 
@@ -31,8 +33,6 @@ type GroupResult struct {
 	Corrupt    uint64 `json:"corrupt"`   // or delivered although the filter excludes it
 	Foreign    uint64 `json:"foreign"`   // messages that this run did not send
 }
-
-func (g GroupResult) hasFailed() bool { return g.Lost+g.Duplicates+g.Corrupt > 0 }
 
 // groupResults compares the messages received with those sent. The workers must have stopped.
 func groupResults(r *run, workers []*worker) []GroupResult {
@@ -111,6 +111,26 @@ func (rep *Report) fillConsume(r *run, out *outcome) {
 		c.Rate = float64(out.receivedIn) / rep.Seconds
 		c.BytesRate = float64(out.receivedBytes) / rep.Seconds
 	}
+	areBehind := out.lastArrivalNs > r.endNs()+int64(r.opts.Drain/2)
+	rep.mishandled = describeMishandled(c.Groups, areBehind)
+}
+
+// describeMishandled describes the wrong deliveries that no overload explains, or returns "".
+// areBehind says that messages still arrived in the second half of the drain. A missing message was
+// then probably waiting in its queue, and does not count as lost.
+func describeMishandled(groups []GroupResult, areBehind bool) string {
+	var lost, duplicates, corrupt uint64
+	for _, g := range groups {
+		if !areBehind {
+			lost += g.Lost
+		}
+		duplicates += g.Duplicates
+		corrupt += g.Corrupt
+	}
+	if lost+duplicates+corrupt == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d lost, %d duplicate and %d corrupt messages", lost, duplicates, corrupt)
 }
 
 // validateConsume reports lost, duplicated, corrupt and reordered messages.

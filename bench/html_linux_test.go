@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -159,11 +159,21 @@ func TestSweepRetriesFailedStep(t *testing.T) {
 	}
 }
 
+// sweepOneRate runs a sweep with one rate and one queue, and returns its exit code and its report.
+func sweepOneRate(f *fakeBroker, flags string) (code int, report string) {
+	arguments := "sweep e2e --from 200 --up-to 200 --p99 10s --warmup 0s --duration 300ms --hold 1s --drain 2s " +
+		"--queues 1 --pull-connections 1 --addr " + f.addr() + " " + flags
+	var stdout bytes.Buffer
+	code = runBench(strings.Fields(arguments), &stdout, io.Discard)
+	return code, stdout.String()
+}
+
 // The broker mishandles only its first delivery, so the retry of that step has no such failure.
 func TestSweepFailsIfOneStepMishandlesAMessage(t *testing.T) {
+	t.Parallel()
 	for failure, mishandle := range map[string]func(offsets []int) []int{
-		"did not receive 1 acknowledged": func(offsets []int) []int { return offsets[1:] },
-		"received 1 duplicate":           func(offsets []int) []int { return append(offsets, offsets[0]) },
+		"1 lost, 0 duplicate": func(offsets []int) []int { return offsets[1:] },
+		"0 lost, 1 duplicate": func(offsets []int) []int { return append(offsets, offsets[0]) },
 	} {
 		t.Run(failure, func(t *testing.T) {
 			t.Parallel()
@@ -174,15 +184,36 @@ func TestSweepFailsIfOneStepMishandlesAMessage(t *testing.T) {
 					return offsets
 				}
 			})
-			arguments := "sweep e2e --from 200 --up-to 200 --p99 10s --warmup 0s --duration 300ms --hold 1s --drain 2s " +
-				"--queues 1 --pull-connections 1 --addr " + f.addr()
-			var stdout, stderr bytes.Buffer
-			code := runBench(strings.Fields(arguments), &stdout, &stderr)
-			if code != exit.Failed || !regexp.MustCompile("FAILED.* at 200 messages/s: .*"+failure).Match(stdout.Bytes()) {
-				t.Errorf("exit code %d, want %d and the failure %q in the report:\n%s\n%s", code, exit.Failed, failure, &stdout, &stderr)
+			code, report := sweepOneRate(f, "")
+			if want := "FAILED: at 200 messages/s, the consumers had " + failure; !strings.Contains(report, want) {
+				t.Errorf("the report lacks %q:\n%s", want, report)
 			}
+			testutil.Equal(t, "exit code", code, exit.Failed)
 		})
 	}
+}
+
+// A sweep overloads the broker on purpose. Here a step sends 60 messages, and the consumer receives
+// 20 messages a second.
+func TestSweepDoesNotCountTheBacklogOfASlowConsumerAsLost(t *testing.T) {
+	t.Parallel()
+	f := startFakeBroker(t, func(f *fakeBroker) {
+		f.deliver = func(_ int32, offsets []int) []int {
+			f.mu.Unlock() // let the sends pass
+			defer f.mu.Lock()
+			time.Sleep(50 * time.Millisecond)
+			return offsets
+		}
+	})
+	_, report := sweepOneRate(f, "--pull-batch 1")
+	if strings.Contains(report, "FAILED") {
+		t.Errorf("the report has a failure, but the step should only have missed its rate:\n%s", report)
+	}
+}
+
+func TestCorruptMessagesCountEvenIfTheConsumersAreBehind(t *testing.T) {
+	groups := []GroupResult{{Lost: 5, Corrupt: 1}, {Corrupt: 2}}
+	testutil.Equal(t, "description", describeMishandled(groups, true), "0 lost, 0 duplicate and 3 corrupt messages")
 }
 
 // Generator lag is tolerated only if it is the sole failure and p99 is within the limit.

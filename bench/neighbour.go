@@ -69,6 +69,8 @@ type NeighbourLoad struct {
 	Sent   uint64    `json:"sent"`
 	Errors uint64    `json:"errors"`
 	Remark string    `json:"remark,omitempty"` // an example of the errors
+
+	mishandled string // see describeMishandled
 }
 
 // workload returns the options of a neighbour that has a mode. They keep it within --max-mib.
@@ -124,7 +126,7 @@ func (n *Neighbour) run(ctx context.Context, all *neighboursOptions) (NeighbourL
 	if err != nil {
 		return NeighbourLoad{}, err
 	}
-	load := NeighbourLoad{Began: rep.began, Until: rep.fullUntil, Rate: rep.received(), Sent: rep.Sent}
+	load := NeighbourLoad{Began: rep.began, Until: rep.fullUntil, Rate: rep.received(), Sent: rep.Sent, mishandled: rep.mishandled}
 	if rep.Acked > 0 { // rep.Rate would count the idle time after MessageLimit
 		load.Rate = float64(rep.Acked) / rep.lastResponse.Sub(rep.began).Seconds()
 	}

@@ -37,6 +37,16 @@ func TestNeighbourRatiosAreTakenWithinEachRound(t *testing.T) {
 	}
 }
 
+func TestNeighbourThatLosesAMessageFailsTheRun(t *testing.T) {
+	served := ApplicationResult{Delivery: &Latency{Count: 1}}
+	load := NeighbourLoad{Rate: 30, Errors: 1, mishandled: "1 lost message"}
+	var rep NeighboursReport
+	rep.add(&NeighbourRun{Name: "disk", Application: served, Control: served, Neighbour: load}, 0)
+	if want := "disk: the neighbour had 1 lost message"; strings.Join(rep.Failures, "; ") != want {
+		t.Errorf("failures %q, want %q", rep.Failures, want)
+	}
+}
+
 func TestNeighboursRejectsWhatItCannotMeasure(t *testing.T) {
 	for _, flags := range []string{"--only unknown", "--only disk", "--control-grpc :2", "--control :1", "--max-mib 0", "--topic Orders"} {
 		var stderr strings.Builder

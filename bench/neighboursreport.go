@@ -54,7 +54,9 @@ func (rep *NeighboursReport) add(r *NeighbourRun, planned time.Duration) {
 
 	// A broker may reject some of a neighbour's requests to protect the application. If it serves
 	// none, the run has not measured that neighbour.
-	if load := r.Neighbour; load.Errors > 0 && load.Rate == 0 {
+	if load := r.Neighbour; load.mishandled != "" {
+		failures.add("%s: the neighbour had %s", r.Name, load.mishandled)
+	} else if load.Errors > 0 && load.Rate == 0 {
 		failures.add("%s: the neighbour had only errors, such as: %s", r.Name, load.Remark)
 	} else if load.Errors > 0 {
 		warnings.add("%s: the neighbour had %d errors, such as: %s", r.Name, load.Errors, load.Remark)

@@ -55,6 +55,7 @@ type Report struct {
 
 	stored              uint64 // acknowledged messages, with the warm-up
 	profileMissing      string // why Profile is nil or incomplete, if a profile was asked for
+	mishandled          string // see describeMishandled; for commands that excuse the other failures
 	haveConsumersLagged bool   // only `bench plan` finds that out
 	hasMissedRate       bool
 	late                bool // one of the failures is generator lag

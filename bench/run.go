@@ -132,6 +132,7 @@ type outcome struct {
 	receivedBytes  uint64 // body bytes received in the window
 	groups         []GroupResult
 	lastResponseNs int64   // end of the run, including the drain
+	lastArrivalNs  int64   // when a consumer last received a message that this run has sent
 	cores          float64 // the generator's average CPU use, including the drain
 	interrupted    bool
 
@@ -193,6 +194,7 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 			return nil, w.err
 		}
 		out.lastResponseNs = max(out.lastResponseNs, w.lastResponseNs)
+		out.lastArrivalNs = max(out.lastArrivalNs, w.lastArrivalNs)
 		out.generatorBusy = max(out.generatorBusy, float64(w.busyNs)/float64(max(out.windowNs, 1)))
 	}
 	if passErr != nil {

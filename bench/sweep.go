@@ -7,7 +7,6 @@ import (
 	"io"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -221,8 +220,8 @@ func (s *sweep) try(ctx context.Context, o Options, rate float64, notes io.Write
 		s.Conditions = &rep.Conditions
 	}
 
-	if rep.Consume != nil && slices.ContainsFunc(rep.Consume.Groups, GroupResult.hasFailed) {
-		s.Failures = append(s.Failures, fmt.Sprintf("at %s messages/s: %s", grouped(int64(rate)), strings.Join(rep.Failures, "; ")))
+	if rep.mishandled != "" {
+		s.Failures = append(s.Failures, fmt.Sprintf("at %s messages/s, the consumers had %s", grouped(int64(rate)), rep.mishandled))
 	}
 	p := s.evaluate(rate, rep)
 	why := ""
