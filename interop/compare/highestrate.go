@@ -41,7 +41,7 @@ type rateSearch struct {
 }
 
 // try reports whether the broker keeps up with a rate. A broker may reject the sends of a rate that
-// is too high as busy. Any other problem, such as a lost message, is an error at every rate.
+// is too high as busy. A failure, such as a lost message, is an error at every rate.
 func (search *rateSearch) try(index int, duration time.Duration) (m sample, keepsUp bool, err error) {
 	rate := offeredRates[index]
 	if m, err = search.run(rate, duration); err != nil {

@@ -55,6 +55,9 @@ type sample struct {
 	switches float64 // the server's thread switches per message; 0 except in application rows
 	jit      float64 // share of the process's CPU time, not included in cpu
 	problems []string
+	// excused is the number of problems that RocketMQ's protocols allow: sends that the broker has
+	// rejected as busy, which the client knows about, and messages that it has delivered again.
+	excused int
 
 	// Rows with a control have these. Neighbour rows have no cpu, and their rate is the
 	// neighbour's.
@@ -79,6 +82,15 @@ func (m *sample) fields() map[string]*float64 {
 		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes,
 		"deleted": &m.deleted, "downtime": &m.downtime, "seconds": &m.seconds, "repeated": &m.repeated}
 }
+
+// addProblems adds the problems of another run to those of m.
+func (m *sample) addProblems(other sample) {
+	m.problems = append(m.problems, other.problems...)
+	m.excused += other.excused
+}
+
+// hasFailed reports whether the run has had a problem that is not excused.
+func (m sample) hasFailed() bool { return len(m.problems) > m.excused }
 
 // MarshalJSON writes the figures that are not 0, and the problems.
 func (m sample) MarshalJSON() ([]byte, error) {
@@ -359,6 +371,9 @@ func (m *sample) addReport(rep *bench.Report) uint64 {
 	messages := rep.Acked
 	for _, e := range rep.Errors {
 		m.problems = append(m.problems, fmt.Sprintf("%d failed with %s", e.Count, e.Name))
+		if wire.ResponseCode(e.Code) == wire.ResponseSystemBusy {
+			m.excused++
+		}
 	}
 	if rep.Consume != nil {
 		messages = 0
@@ -366,6 +381,9 @@ func (m *sample) addReport(rep *bench.Report) uint64 {
 			messages += g.Received + g.Foreign // a backlog comes from an earlier run
 			if g.Lost+g.Duplicates+g.Corrupt > 0 {
 				m.problems = append(m.problems, fmt.Sprintf("%d not received, %d duplicates, %d corrupt", g.Lost, g.Duplicates, g.Corrupt))
+			}
+			if g.Duplicates > 0 && g.Lost+g.Corrupt == 0 {
+				m.excused++
 			}
 		}
 		if l := rep.Consume.Delivery; l != nil {

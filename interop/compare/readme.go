@@ -146,7 +146,7 @@ func (c *comparison) measureBacklog(ctx context.Context, s *side, duration time.
 		cpu += m.cpu * received
 		jit += m.jit * received
 		total.seconds += m.seconds
-		total.problems = append(total.problems, m.problems...)
+		total.addProblems(m)
 	}
 	total.rate = messages / total.seconds
 	total.cpu = cpu / messages

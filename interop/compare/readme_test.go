@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench"
 	"peregrine/internal/testutil"
+	"peregrine/wire"
 )
 
 // completeReport has every row, and peregrine is twice as good as Apache in each.
@@ -63,12 +65,13 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 		cells     string
 		hasFailed bool
 	}{
-		"lost message": {withApache(sample{rate: 500, problems: []string{"1 not received"}}), "**failed** | 1,000/s | –", true},
-		"flow control": {withApache(sample{rate: 500, problems: []string{"7 failed with 2 SYSTEM_BUSY"}}),
-			"500/s | 1,000/s | 2.0", false},
-		"cold JVM":       {withApache(sample{rate: 500, jit: 0.2}), "500/s (not warm) | 1,000/s | 2.0", false},
-		"broker's error": {withError(sideError{peregrineName, errors.New("exited")}), "– | **failed** | –", true},
-		"other error":    {withError(errors.New("no JDK")), "**failed** | **failed** | –", true},
+		"lost message":     {withApache(runWith(0, bench.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
+		"error":            {withApache(runWith(wire.ResponseSystemError, bench.GroupResult{Duplicates: 1})), "**failed** | 1,000/s | –", true},
+		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, bench.GroupResult{})), "500/s | 1,000/s | 2.0", false},
+		"repeated message": {withApache(runWith(0, bench.GroupResult{Duplicates: 20})), "500/s | 1,000/s | 2.0", false},
+		"cold JVM":         {withApache(sample{rate: 500, jit: 0.2}), "500/s (not warm) | 1,000/s | 2.0", false},
+		"broker's error":   {withError(sideError{peregrineName, errors.New("exited")}), "– | **failed** | –", true},
+		"other error":      {withError(errors.New("no JDK")), "**failed** | **failed** | –", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			rep := completeReport()
@@ -113,4 +116,16 @@ func TestBoundIsTheLowestThatTheControlKeeps(t *testing.T) {
 	for p99, want := range map[float64]float64{0.5: 10, 10: 20, 35: 50, 5000: 1000} {
 		testutil.Equal(t, fmt.Sprint("the bound for ", p99), boundAbove(p99), want)
 	}
+}
+
+// runWith returns a run of 500 messages a second with one group. Unless code is 0, seven requests
+// have failed with that code.
+func runWith(code wire.ResponseCode, group bench.GroupResult) sample {
+	rep := &bench.Report{Consume: &bench.ConsumeResult{Groups: []bench.GroupResult{group}}}
+	if code != 0 {
+		rep.Errors = []bench.ErrorCount{{Code: int32(code), Count: 7}}
+	}
+	m := sample{rate: 500}
+	m.addReport(rep)
+	return m
 }

@@ -49,12 +49,6 @@ var (
 		title: func(line readmeLine) string { return line.chinese }}
 )
 
-// hasFailed reports whether a run had a problem other than sends that the broker rejected as busy.
-// Such a rejection is flow control: the client knows about it, and the message is not counted.
-func (m sample) hasFailed() bool {
-	return slices.ContainsFunc(m.problems, func(problem string) bool { return !strings.HasSuffix(problem, " SYSTEM_BUSY") })
-}
-
 // readmeReport holds the results of "compare readme".
 type readmeReport struct {
 	conditions string

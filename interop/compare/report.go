@@ -52,7 +52,7 @@ func medianOf(rounds []sample) (m sample) {
 		*median = bench.Median(values)
 	}
 	for _, round := range rounds {
-		m.problems = append(m.problems, round.problems...)
+		m.addProblems(round)
 	}
 	return m
 }
