@@ -66,7 +66,7 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 		hasFailed bool
 	}{
 		"lost message":     {withApache(runWith(0, bench.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
-		"error":            {withApache(runWith(wire.ResponseSystemError, bench.GroupResult{Duplicates: 1})), "**failed** | 1,000/s | –", true},
+		"error":            {withApache(runWith(wire.ResponseSystemError, bench.GroupResult{})), "**failed** | 1,000/s | –", true},
 		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, bench.GroupResult{})), "500/s | 1,000/s | 2.0", false},
 		"repeated message": {withApache(runWith(0, bench.GroupResult{Duplicates: 20})), "500/s | 1,000/s | 2.0", false},
 		"cold JVM":         {withApache(sample{rate: 500, jit: 0.2}), "500/s (not warm) | 1,000/s | 2.0", false},

@@ -27,7 +27,7 @@ var readmeLines = []readmeLine{
 	{popApplicationRow, fourLoopsName, "cpu", "… with four event loops", "……四个事件循环"},
 	{grpcApplicationRow, peregrineName, "cpu", "CPU per message: Java application, gRPC", "每条消息的 CPU 时间：Java 应用，gRPC"},
 	{grpcApplicationRow, fourLoopsName, "cpu", "… with four event loops", "……四个事件循环"},
-	{highestRateRow, peregrineName, "rate", "highest rate of 1 KiB with a p99 under BOUND ms", "p99 低于 BOUND ms 时 1 KiB 消息的最高速率"},
+	{highestRateRow, peregrineName, "rate", "highest rate of 1 KiB with a p99 under BOUND ms", "1 KiB 消息在 p99 低于 BOUND ms 时的最高速率"},
 	{pipelinedRow, peregrineName, "rate", "pipelined sends of 128 B", "流水线发送 128 B 消息"},
 	{syncRow, peregrineName, "rate", "… with SYNC_FLUSH", "……使用 SYNC_FLUSH"},
 	{largeGRPCRow, peregrineName, "rate", "deliveries of 256 KiB by gRPC", "通过 gRPC 投递 256 KiB 消息"},
