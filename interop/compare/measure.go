@@ -36,11 +36,11 @@ const (
 	warmStep     = 3 * time.Second
 	warmSteps    = 3
 	warmJITShare = 0.1
-	// The warm-up for an application row takes this many times the usual time. The rate of such a
-	// row is low, and the JVMs of both Apache and the client must compile their code. On a slow
-	// machine, the compilers would otherwise still take cores from the broker during the rounds,
-	// and the row would show latencies that a warm Apache does not have.
-	applicationWarmFactor = 3
+	// The warm-up for a row with few requests per second takes this many times the usual time,
+	// because a JVM compiles a method only after thousands of calls. On a slow machine, the
+	// compilers would otherwise still take cores from the broker during the rounds, and the row
+	// would show rates and latencies that a warm Apache does not have.
+	lowRateWarmFactor = 3
 	// peregrineWarmup lets the first files and buffers be allocated.
 	peregrineWarmup = 500 * time.Millisecond
 )
@@ -264,8 +264,8 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 
 // warmupOf returns how long Apache warms up with the load of a row, if that kind of load is new.
 func (c *comparison) warmupOf(r *row) time.Duration {
-	if r.isApplication() {
-		return applicationWarmFactor * c.warm
+	if r.isApplication() || r == largeGRPCRow {
+		return lowRateWarmFactor * c.warm
 	}
 	return c.warm
 }

@@ -44,7 +44,8 @@ func parseReadme(arguments []string) (o options, selected []*row, err error) {
 	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	pflag.StringSliceVar(&o.only, "only", nil, "rows to measure, by name or by a pattern: "+rowNames(readmeRows)+" (default: all)")
 	pflag.DurationVar(&o.duration, "duration", readmeDuration, "length of one round")
-	pflag.DurationVar(&o.warm, "warm", 40*time.Second, "Apache's shortest warm-up for each kind of load, which an application row triples")
+	pflag.DurationVar(&o.warm, "warm", 40*time.Second, "Apache's shortest warm-up for each kind of load, "+
+		"which the application rows and the row "+largeGRPCRow.name+" triple")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores, which need about 30 GB")
 	pflag.BoolVar(&o.write, "write", false, "publish the results in both READMEs, "+resultsFile+" and "+readmeChartFile)
