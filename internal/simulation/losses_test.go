@@ -15,15 +15,22 @@ func (s *simulation) checkLosses(last step) {
 	fillsDisk := last.name() == "disk" && last.number("used") > 85
 	losesTimers := last.name() == "lose" && last.text("what") == "runs"
 	s.mayListLoss = s.mayListLoss || fillsDisk || losesTimers
+	losesState := last.name() == "lose" && last.text("what") == "state"
+	s.lostState = s.lostState || losesState
 	if s.mayListLoss {
 		return
 	}
 	for _, n := range s.nodes() {
 		// Log files that expire while the tier is switched off leave a real gap in the tier.
 		mayHaveGap := slices.Contains(n.settings, switches["tier"][0])
+		// Only peregrine.state tells that a corrupt range of the log is a record that a power cut
+		// has torn. Without that file, the broker must assume that the disk has corrupted the range.
+		mayHaveCorruptRange := s.lostState && n.mayBeTorn.Load()
 		text, _ := sysio.ReadFile(n.disk, path.Join(root, datadir.LossesName)) // the file is usually missing
 		for line := range strings.Lines(string(text)) {
-			if isGap := strings.Contains(line, "the tier has a gap"); !isGap || !mayHaveGap {
+			isExpectedGap := mayHaveGap && strings.Contains(line, "the tier has a gap")
+			isExpectedRange := mayHaveCorruptRange && strings.Contains(line, "skipping corrupt log range")
+			if !isExpectedGap && !isExpectedRange {
 				s.fail("false loss", "%s lists a loss, but no fault of this run can lose a message: %s", n.name, line)
 			}
 		}

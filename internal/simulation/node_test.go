@@ -103,6 +103,8 @@ type node struct {
 	clockOffset time.Duration // from the clock of the clients
 	// dropsAll lets a power cut keep nothing that was not synced. A torn log excuses some repeats.
 	dropsAll bool
+	// mayBeTorn is set once a power cut has kept a random part of what was not synced.
+	mayBeTorn atomic.Bool
 
 	hang      atomic.Pointer[hang] // the last one
 	diskSpeed atomic.Int64         // bytes per second, or 0; see limitDisk
@@ -302,6 +304,7 @@ func (n *node) crash(p *process, how ending) {
 		case n.dropsAll:
 			p.image = p.disk.PowerCut(nil)
 		default:
+			n.mayBeTorn.Store(true)
 			p.image = p.disk.PowerCut(rand.New(rand.NewPCG(uint64(n.random.IntN(1<<30)), 0)))
 		}
 	})

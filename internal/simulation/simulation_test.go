@@ -46,6 +46,7 @@ type simulation struct {
 	started      time.Time // the last start
 	damaged      bool      // files were removed since the last start
 	mayListLoss  bool      // see checkLosses
+	lostState    bool      // peregrine.state was removed or corrupted at some time
 	tierFailed   time.Time // when a fault of the tier has last ended
 	lostManifest time.Time // when the manifest of the tier was last removed
 	producerAway bool
