@@ -372,7 +372,7 @@ func diffStatus(ours, theirs string) (found interop.Problems) {
 	}
 	// Apache 4.9 prints brokerVersion. docs/reference/differences.md lists the lines that are our
 	// own.
-	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks"}
+	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks", "peregrineSkippedRecords"}
 	for name := range o {
 		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && !slices.Contains(extra, name) {
 			found.Addf("%s is not in Apache's output", name)
