@@ -206,6 +206,15 @@ func testMigrationUnderApachesController(t *testing.T) {
 		expect("getSyncStateSet -b broker-a -a "+g.Controllers[0], "#MasterAddr "+master.Addr(), "#SyncStateSetNums 2")
 		awaitMetadata(next, name)
 		switchOver(tr, next, func() {
+			if master.Apache {
+				// While Apache RocketMQ steps down, it can acknowledge sends that no slave has.
+				// That also happens between two of Apache's brokers.
+				acceptSendsFrom := "updateBrokerConfig -b " + master.Addr() + " -k startAcceptSendRequestTimeStamp -v "
+				expect(acceptSendsFrom+"9999999999999", "success")
+				defer expect(acceptSendsFrom+"0", "success")
+				awaitIdleLog(master)
+				interop.AwaitEqualLogs(t, master, next)
+			}
 			interop.Await(t, "the election", func() error { // a request that times out may still succeed, and its repetition then fails
 				expect(fmt.Sprintf("electMaster -c DefaultCluster --brokerName broker-a -b %d -a %s", next.ID(), g.Controllers[0]))
 				elected, _, err := g.State()
