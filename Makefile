@@ -103,9 +103,13 @@ TESTED = $(filter-out %/internal/lint,$(shell $(GO) list -e -find -f '{{if or .T
 # last elements of the packages' paths must all differ. Go would give such binaries symbols, which only make them slower to link.
 RUN_TESTS = $(GOTEST) -o bin/tests/ -ldflags='-s -w' $(or $(TESTED),$(error "go list" has found no package with tests))
 
+# Go runs as many parallel tests of a package as there are cores. Most of our parallel tests wait for timers or sockets, so two cores
+# would be idle for half of the time.
+PARALLEL_TESTS = $(shell cores=$$(getconf _NPROCESSORS_ONLN); echo $$((cores > 4 ? cores : 4)))
+
 # RAPID_CHECKS is the number of random cases of each property test, by default 100.
 test:
-	@RAPID_CHECKS=20 $(RUN_TESTS)
+	@RAPID_CHECKS=20 $(RUN_TESTS) -parallel $(PARALLEL_TESTS)
 
 # The same tests, with the repetitions and further seeds that `make test` leaves out; see testutil.Thorough.
 test-thorough:
