@@ -125,12 +125,20 @@ func TestPoppingGroupsReadABacklogRepeatedly(t *testing.T) {
 // The bodies are larger than the windows of both sides.
 func TestLargeMessagesPassGRPCFlowControl(t *testing.T) {
 	t.Parallel()
-	f := startFakeBroker(t, nil)
-	o := consumingBy(f, ProtocolGRPC, consumeArriving)
-	o.Size, o.Rate, o.MessageLimit, o.Warmup, o.Drain = 2*h2Window, 0, 6, 0, time.Minute
-	rep := send(t, o)
+	const messages = 6
+	var rep *Report
+	// On a busy machine, a short run can end before it has sent all messages.
+	for duration := 300 * time.Millisecond; duration < time.Minute; duration *= 2 {
+		o := consumingBy(startFakeBroker(t, nil), ProtocolGRPC, consumeArriving)
+		o.Size, o.Rate, o.MessageLimit = 2*h2Window, 0, messages
+		o.Warmup, o.Duration, o.Drain = 0, duration, time.Minute
+		rep = send(t, o)
+		if rep.Sent == messages {
+			break
+		}
+	}
 	testutil.Equal(t, "the failures", fmt.Sprint(rep.Failures), "[]")
-	testutil.Equal(t, "the received messages", rep.Consume.Groups[0].Received, 6)
+	testutil.Equal(t, "the received messages", rep.Consume.Groups[0].Received, messages)
 }
 
 func TestUnansweredAcknowledgementsFailTheRun(t *testing.T) {
