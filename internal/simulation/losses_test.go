@@ -24,7 +24,7 @@ func (s *simulation) checkLosses(last step) {
 		// Log files that expire while the tier is switched off leave a real gap in the tier.
 		mayHaveGap := slices.Contains(n.settings, switches["tier"][0])
 		// Only peregrine.state tells that a corrupt range of the log is a record that a power cut
-		// has torn. Without that file, the broker must assume that the disk has corrupted the range.
+		// has torn. Without that file, the broker must assume that the disk is at fault.
 		mayHaveCorruptRange := s.lostState && n.mayBeTorn.Load()
 		text, _ := sysio.ReadFile(n.disk, path.Join(root, datadir.LossesName)) // the file is usually missing
 		for line := range strings.Lines(string(text)) {
