@@ -83,16 +83,19 @@ func (a *application) run(ctx context.Context, addr string, duration time.Durati
 	}
 }
 
-// problems lists why the run is not a valid measurement at that rate.
-func (result applicationResult) problems(rate int) (problems []string) {
-	if missing := max(result.Sent-result.Received, 0); result.Failed+missing+result.Duplicates > 0 {
-		problems = append(problems, fmt.Sprintf("%d sends failed, %d not received, %d duplicates",
+// addApplicationProblems adds what has gone wrong in a run that should have held a rate.
+func (m *sample) addApplicationProblems(result applicationResult, rate int) {
+	missing := max(result.Sent-result.Received, 0)
+	if result.Failed+missing+result.Duplicates > 0 {
+		m.problems = append(m.problems, fmt.Sprintf("%d sends failed, %d not received, %d duplicates",
 			result.Failed, missing, result.Duplicates))
 	}
-	if result.rate() < rateHeldShare*float64(rate) {
-		problems = append(problems, fmt.Sprintf("sent only %.0f of %d messages/s", result.rate(), rate))
+	if result.Duplicates > 0 && result.Failed+missing == 0 {
+		m.excused++
 	}
-	return problems
+	if result.rate() < rateHeldShare*float64(rate) {
+		m.problems = append(m.problems, fmt.Sprintf("sent only %.0f of %d messages/s", result.rate(), rate))
+	}
 }
 
 func (result applicationResult) rate() float64 {
@@ -159,7 +162,7 @@ func (c *comparison) measureApplication(ctx context.Context, s *side, r *row, du
 	m.rate = result.rate()
 	m.p50 = result.P50.Seconds() * 1e3
 	m.p99 = result.P99.Seconds() * 1e3
-	m.problems = result.problems(r.applicationRate)
+	m.addApplicationProblems(result, r.applicationRate)
 	if r.setup == replicated && !hasAllSlaves(s.Addr()) {
 		m.problems = append(m.problems, "the broker is no longer the master of two slaves that are in sync")
 	}

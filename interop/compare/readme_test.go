@@ -4,6 +4,7 @@ import (
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -65,7 +66,9 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 		cells     string
 		hasFailed bool
 	}{
-		"lost message":     {withApache(runWith(0, bench.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
+		"lost message":     {withApache(runWith(0, bench.GroupResult{Lost: 1})), "**failed** | 1,000/s | –", true},
+		"loss and repeat":  {withApache(runWith(0, bench.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
+		"corrupt message":  {withApache(runWith(0, bench.GroupResult{Corrupt: 1})), "**failed** | 1,000/s | –", true},
 		"error":            {withApache(runWith(wire.ResponseSystemError, bench.GroupResult{})), "**failed** | 1,000/s | –", true},
 		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, bench.GroupResult{})), "500/s | 1,000/s | 2.0", false},
 		"repeated message": {withApache(runWith(0, bench.GroupResult{Duplicates: 20})), "500/s | 1,000/s | 2.0", false},
@@ -81,6 +84,22 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 			testutil.Equal(t, "the chart shows a failure", strings.Contains(string(rep.chart()), "FAILED"), c.hasFailed)
 		})
 	}
+}
+
+func TestLossAfterARoundWithARepeatedMessageFailsTheRow(t *testing.T) {
+	rep := completeReport()
+	rep.add(syncRow, apacheName, []sample{runWith(0, bench.GroupResult{Duplicates: 1}), runWith(0, bench.GroupResult{Lost: 7})})
+	testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | **failed** |")
+	testutil.Contains(t, "the results page", rep.details(), "7 not received")
+}
+
+func TestRowOfABrokerThatDoesNotStartIsShownAsFailed(t *testing.T) {
+	dir := t.TempDir()
+	missing := &side{name: peregrineName, binary: filepath.Join(dir, "missing")}
+	c := &comparison{options: options{dir: dir}, sides: []*side{missing}}
+	rep := newReadmeReport()
+	c.measureReadmeRow(t.Context(), syncRow, rep)
+	testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | – | **failed** | – |")
 }
 
 func TestHighestRateMustLastForAWholeRound(t *testing.T) {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -67,8 +68,16 @@ func TestAnApplicationRunMustDeliverEverythingAtItsRate(t *testing.T) {
 		"1 sends failed, 0 not received, 2 duplicates": {Sent: 999, Failed: 1, Received: 1000, Duplicates: 2, Sending: time.Second},
 		"sent only 800 of 1000 messages/s":             {Sent: 1000, Received: 1000, Sending: 1250 * time.Millisecond},
 	} {
-		if got := strings.Join(result.problems(1000), "; "); got != want {
-			t.Errorf("%+v: got %q, want %q", result, got, want)
-		}
+		var m sample
+		m.addApplicationProblems(result, 1000)
+		testutil.Equal(t, fmt.Sprintf("the problems of %+v", result), strings.Join(m.problems, "; "), want)
+		testutil.Equal(t, fmt.Sprintf("%+v has failed", result), m.hasFailed(), want != "")
 	}
+}
+
+func TestARepeatedMessageDoesNotFailAnApplicationRun(t *testing.T) {
+	var m sample
+	m.addApplicationProblems(applicationResult{Sent: 1000, Received: 1000, Duplicates: 1, Sending: time.Second}, 1000)
+	testutil.Contains(t, "the problems", fmt.Sprint(m.problems), "1 duplicates")
+	testutil.Equal(t, "the run has failed", m.hasFailed(), false)
 }
