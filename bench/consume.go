@@ -1,6 +1,9 @@
 package bench
 
-import "fmt"
+import (
+	"fmt"
+	"math"
+)
 
 // consumeKind selects the behavior of a run's consumers.
 type consumeKind uint8
@@ -171,5 +174,20 @@ func (rep *Report) validateConsume(r *run, warn, fail func(format string, args .
 	}
 	if r.opts.consumes == consumeOnce && r.doneNs.Load() == 0 && !rep.Interrupted {
 		fail("the backlog was not read to its end within %v", r.opts.Duration)
+	}
+	c.validateSize(&r.opts, warn)
+}
+
+// validateSize warns if a backlog that an earlier run has left has other messages than --size asks
+// for. Otherwise `bench compare pull` could silently compare small messages with large messages.
+func (c *ConsumeResult) validateSize(o *Options, warn func(format string, args ...any)) {
+	readsOwnBacklog := o.Connections == 0 && isBenchTopic(o.Topic)
+	hasOneSize := len(o.SizeMix) == 0 && o.Compression == 0
+	if !readsOwnBacklog || !hasOneSize || c.Rate == 0 {
+		return
+	}
+	if average := int(math.Round(c.BytesRate / c.Rate)); average != o.Size {
+		warn("topic %s already held messages, so the bodies had %d bytes on average, although --size is %d; "+
+			"for a new backlog, delete the topic or give another --topic, such as %s2", o.Topic, average, o.Size, o.Topic)
 	}
 }

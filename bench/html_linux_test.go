@@ -193,6 +193,27 @@ func TestSweepFailsIfOneStepMishandlesAMessage(t *testing.T) {
 	}
 }
 
+func TestSweepFailsIfALaterStepLosesAMessage(t *testing.T) {
+	t.Parallel()
+	var first sync.Once
+	f := startFakeBroker(t, func(f *fakeBroker) {
+		f.deliver = func(_ int32, offsets []int) []int {
+			if len(offsets) > 0 && offsets[len(offsets)-1] >= 70 { // the first step sends 60 messages
+				first.Do(func() { offsets = offsets[1:] })
+			}
+			return offsets
+		}
+	})
+	page := filepath.Join(t.TempDir(), "sweep.html")
+	_, report := sweepOneRate(f, "--html "+page)
+	testutil.Contains(t, "the report", report, "the consumers had 1 lost")
+	text, err := os.ReadFile(page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	testutil.Contains(t, "the page", string(text), "the consumers had 1 lost")
+}
+
 // A sweep overloads the broker on purpose. Here a step sends 60 messages, and the consumer receives
 // 20 messages a second.
 func TestSweepDoesNotCountTheBacklogOfASlowConsumerAsLost(t *testing.T) {
@@ -213,6 +234,7 @@ func TestSweepDoesNotCountTheBacklogOfASlowConsumerAsLost(t *testing.T) {
 
 func TestCorruptMessagesCountEvenIfTheConsumersAreBehind(t *testing.T) {
 	groups := []GroupResult{{Lost: 5, Corrupt: 1}, {Corrupt: 2}}
+	testutil.Contains(t, "description if the consumers have kept up", describeMishandled(groups, false), "5 lost")
 	testutil.Equal(t, "description", describeMishandled(groups, true), "0 lost, 0 duplicate and 3 corrupt messages")
 }
 

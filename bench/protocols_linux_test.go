@@ -141,6 +141,18 @@ func TestLargeMessagesPassGRPCFlowControl(t *testing.T) {
 	testutil.Equal(t, "the received messages", rep.Consume.Groups[0].Received, messages)
 }
 
+func TestBacklogOfAnotherSizeCausesAWarning(t *testing.T) {
+	t.Parallel()
+	for _, protocol := range []string{ProtocolPull, ProtocolPop, ProtocolGRPC} {
+		o := consumingBy(startFakeBroker(t, nil), protocol, consumeOnce)
+		if warnings := fmt.Sprint(send(t, o).Warnings); strings.Contains(warnings, "--size") {
+			t.Errorf("%s: the run has filled its own backlog, so want no warning about --size, got %s", protocol, warnings)
+		}
+		o.Size = 1024
+		testutil.Contains(t, protocol+": the warnings", fmt.Sprint(send(t, o).Warnings), "200 bytes on average, although --size is 1024")
+	}
+}
+
 func TestUnansweredAcknowledgementsFailTheRun(t *testing.T) {
 	t.Parallel()
 	o := consumingBy(startFakeBroker(t, func(f *fakeBroker) { f.dropsAcks = true }), ProtocolPop, consumeOnce)
