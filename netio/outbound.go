@@ -405,6 +405,8 @@ func (l *Loop) keepOut(b *buffer.Buffer) {
 		buffer.Put(b)
 		return
 	}
-	buffer.Poison(b.B[:cap(b.B)])
+	// Poison only the start. Most iterations use little of the large buffer, and the race detector
+	// needs so long for all of it that a client on a busy machine could not keep up with reading.
+	buffer.Poison(b.B[:min(cap(b.B), outKeepBytes)])
 	l.outFree = append(l.outFree, b)
 }
