@@ -453,6 +453,26 @@ func TestResultsForClosedConnectionsDoNotStopTheWorkers(t *testing.T) {
 	readers["pull"](b, "G", "").expect(t, "a later pull", bodies)
 }
 
+// The cold reader finishes after the loops have stopped, so no loop releases the views of its
+// result. Shutdown fails the test if the store then reports a pinned file.
+func TestReadThatOutlastsTheDrainLeavesNoFilePinned(t *testing.T) {
+	t.Parallel()
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		b, c := Start(t, OnDisk(disk)).ConnectWithTopic()
+		for range 5000 { // more than the queue's ring holds
+			c.MustSend(SendHeader("T", 0, ""), []byte("x"))
+		}
+		b.Settle()
+		gate := NewGate(t)
+		disk.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: "/data/consumequeue/T/0/*", Gate: gate})
+		c.Write(wire.AppendPullRequest(nil, c.Encoding, wire.RequestPullMessage, 1, PullHeader("T", 0, 0, "*")))
+		gate.Await(t, 1)
+		time.AfterFunc(6*time.Second, gate.Open) // a second after the drain of Shutdown has ended
+		testutil.Equal(t, "the stop is clean", b.Shutdown(), true)
+	})
+}
+
 // The records of the later pieces must be copies, because the views are released after the first.
 func TestInflatedPiecesKeepTheirBodies(t *testing.T) {
 	t.Parallel()
