@@ -104,6 +104,8 @@ func TestRenumberingSurvivesACrash(t *testing.T) {
 		defer s.abandon()
 		expectQueue(t, s, want)
 		fsys.Observe(nil)
+		mu.Lock() // a goroutine of the store may still be in the observer
+		defer mu.Unlock()
 		return append(disks, fsys.Kill(), fsys.PowerCut(random))
 	}
 	long := "mxxx" + strings.Repeat("m", testutil.Rounds(30, 397)) + "rm"
