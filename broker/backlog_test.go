@@ -81,7 +81,7 @@ func TestPromptConsumersAreServedWhileSlowReadersHoldTheBudget(t *testing.T) {
 			b.Connect().Pull(PullHeader("T", 0, 3, "*"))
 			loop, reserved := b.Parts().Front.Loops()[0], make(chan struct{})
 			loop.Post(frontend.TaskFunc(func() {
-				slices.Collect(loop.Conns)[0].Net.Reserve(budgetBytes / 10 * 8)
+				slices.Collect(loop.Conns)[0].Net.Reserve(budgetBytes/10*8, false)
 				close(reserved)
 			}))
 			<-reserved

@@ -74,7 +74,7 @@ type Conn struct {
 	queued  int            // see HoldOutput
 
 	reserved      int  // bytes of responses being prepared; see Reserve
-	reservedLarge int  // the part of reserved that is for large responses
+	reservedLarge int  // the part of reserved that the outbound budget counts
 	admitted      int  // output that is exempt from the hard limit
 	socketQueued  int  // unacknowledged bytes in the socket at the last check
 	needsRoom     bool // parked until the outbound budget is no longer congested

@@ -134,14 +134,18 @@ func (c *Conn) Exempt(size int) { c.admitted = max(c.admitted, size) }
 
 // Reserve counts an admitted response of up to size bytes while another goroutine prepares it.
 // Release, or closing c, ends the reservation.
-func (c *Conn) Reserve(size int) { c.reserve(size, size) }
+//
+// isCertain says that the response will have about that size, and will be written without another
+// call of Fits. The outbound budget then counts it from now on. Otherwise hundreds of connections
+// could each find room for a response before the first of those responses is written.
+func (c *Conn) Reserve(size int, isCertain bool) { c.reserve(size, size, isCertain) }
 
-// Release ends a reservation of size bytes.
-func (c *Conn) Release(size int) { c.reserve(size, -size) }
+// Release ends a reservation. It takes the same arguments as Reserve.
+func (c *Conn) Release(size int, isCertain bool) { c.reserve(size, -size, isCertain) }
 
-func (c *Conn) reserve(size, delta int) {
+func (c *Conn) reserve(size, delta int, isCertain bool) {
 	c.reserved += delta
-	if size > LargeResponseBytes {
+	if size > LargeResponseBytes || (isCertain && size > progressBytes) {
 		c.reserveLarge(delta)
 	}
 }

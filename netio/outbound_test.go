@@ -83,7 +83,7 @@ func TestDrainIsReportedWhileAnotherResponseWaitsForRoom(t *testing.T) {
 	const budgetBytes, soft = 32 << 20, 64 << 10
 	h := &scripted{
 		frame: func(c *Conn, _ []byte) {
-			c.Reserve(budgetBytes / 10 * 8)
+			c.Reserve(budgetBytes/10*8, false)
 			c.Out = appendFrame(c.Out, make([]byte, 2*soft))
 			testutil.Equal(t, "IsBackedUp", c.IsBackedUp(), true)
 			testutil.Equal(t, "Fits", c.Fits(1<<20), false)

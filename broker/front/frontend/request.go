@@ -269,7 +269,7 @@ func (r *Request) followWorker() {
 	}
 	hasFreedRoom := r.reserved > 0 && !c.Net.Closed()
 	if hasFreedRoom {
-		c.Net.Release(r.reserved)
+		c.Net.Release(r.reserved, r.isPop())
 	}
 	r.reserved = 0
 	r.enter(Done)
@@ -285,9 +285,16 @@ func (r *Request) submit(bytes int, pass func(*Request) *wire.Error) *wire.Error
 	err := pass(r)
 	if err == nil {
 		r.reserved = bytes
-		r.conn.Net.Reserve(bytes)
+		r.conn.Net.Reserve(bytes, r.isPop())
 	}
 	return err
+}
+
+// isPop reports whether r is a pop. A pop reserves the size of a message that it has seen, and must
+// deliver what it has taken. A pull reserves an upper limit, and can still drop its result.
+func (r *Request) isPop() bool {
+	_, isPop := r.job.(*Pop)
+	return isPop
 }
 
 // start runs f on a goroutine, unless the connection has too many. A request can outlive its

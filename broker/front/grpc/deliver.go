@@ -130,10 +130,10 @@ func (r *receiver) encodeOffLoop() {
 	// The first piece has the views of the pop, which must not wait for a client. So it cannot use
 	// a control worker, which pauses the jobs of a connection whose client does not read.
 	nc, size := c.conn.front.Net, r.recordBytes
-	nc.Reserve(size)
+	nc.Reserve(size, true)
 	c.onGoroutine(size, work, func(err error) {
 		if !nc.Closed() {
-			nc.Release(size)
+			nc.Release(size, true)
 		}
 		then(err)
 	})

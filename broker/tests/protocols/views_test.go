@@ -409,7 +409,7 @@ func TestClientsThatLeaveAtOncePinNoFile(t *testing.T) {
 
 // Together the clients ask for many times the outbound budget.
 func TestManyConsumersOfLargeMessagesKeepTheirConnections(t *testing.T) {
-	const clients, count, size = 80, 8, 220_000
+	const clients, count, size = 200, 4, 220_000
 	for _, place := range []string{"memory", "disk"} {
 		t.Run(place, func(t *testing.T) {
 			b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(24<<20)), With(roomyFiles))
@@ -417,10 +417,10 @@ func TestManyConsumersOfLargeMessagesKeepTheirConnections(t *testing.T) {
 			if place == "disk" {
 				b.Restart(b.Disk)
 			}
-			for _, protocol := range []string{"pull", "pop", "gRPC with a small window"} {
+			for n, protocol := range []string{"pull", "pop", "gRPC with a small window", "gRPC with MD5"} {
 				var consumers sync.WaitGroup
 				for i := range clients {
-					next := readers[protocol](b, fmt.Sprint(protocol[:3], i), "")
+					next := readers[protocol](b, fmt.Sprint("G", n, "-", i), "")
 					consumers.Go(func() { next.expect(t, protocol, bodies) })
 				}
 				consumers.Wait()
