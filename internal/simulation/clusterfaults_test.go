@@ -18,6 +18,8 @@ type damage struct {
 	frozen []*node
 	// impaired has the nodes that are slow, or whose HA port is blocked.
 	impaired []*node
+	// slowed has the nodes of impaired whose traffic is delayed, also that with their clients.
+	slowed []*node
 	// fenced has the nodes that have passed checkFenced in the present partition.
 	fenced []*node
 
@@ -219,6 +221,7 @@ func (s *simulation) heal(st step) {
 	c.cuts = nil
 	c.frozen = nil
 	c.impaired = nil
+	c.slowed = nil
 	c.fenced = nil
 	c.sole = nil
 	for _, n := range c.nodes {

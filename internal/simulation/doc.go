@@ -134,6 +134,7 @@
 //     closes, and the new master knows the producer without another heartbeat. If the step has a
 //     topic, further producers send to all nodes meanwhile, and their messages keep their order.
 //   - A node that has no master in reach responds within 3 s, or 4 s to a change of a setting.
+//     That is not checked while the network between the node and its client is slow.
 //
 // # Protocols
 //

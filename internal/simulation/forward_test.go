@@ -137,7 +137,9 @@ func (s *simulation) checkWaiting(w *errorWatch) {
 	// A slave that serves a read by itself may be waiting for the tier.
 	// On a disk that hangs, an earlier request of the connection may be stuck in its append.
 	isWorking := s.node.runs() && !slices.Contains(c.frozen, s.node) && !s.tierFails && !s.node.hangs()
-	w.applies = isWorking && !c.hasMasterInReach(s.node)
+	// The network of a slow node can delay both the request and a response that was sent in time.
+	isClientDelayed := slices.Contains(c.slowed, s.node)
+	w.applies = isWorking && !isClientDelayed && !c.hasMasterInReach(s.node)
 	limit := errorMax
 	if w.code == wire.RequestUpdateBrokerConfig {
 		limit = settingErrorMax

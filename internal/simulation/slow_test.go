@@ -18,6 +18,7 @@ func (s *simulation) slowDown(st step) {
 	for _, name := range st.list("node") {
 		n := s.cluster.nodeNamed(name)
 		s.cluster.impaired = append(s.cluster.impaired, n)
+		s.cluster.slowed = append(s.cluster.slowed, n)
 		n.network.Slow(n.ip, memnet.Slowness{Pause: st.duration("pause"), Run: st.duration("run"), BytesPerSecond: st.number("rate")})
 	}
 }
