@@ -103,7 +103,8 @@ type node struct {
 	clockOffset time.Duration // from the clock of the clients
 	// dropsAll lets a power cut keep nothing that was not synced. A torn log excuses some repeats.
 	dropsAll bool
-	// mayBeTorn is set once a power cut has kept a random part of what was not synced.
+	// mayBeTorn is set by a power cut. Even with dropsAll, a power cut between the syncs of two
+	// log files leaves a hole at the end of the earlier file.
 	mayBeTorn atomic.Bool
 
 	hang      atomic.Pointer[hang] // the last one
@@ -302,6 +303,7 @@ func (n *node) crash(p *process, how ending) {
 		case how != powerCut:
 			p.image = p.disk.Kill()
 		case n.dropsAll:
+			n.mayBeTorn.Store(true)
 			p.image = p.disk.PowerCut(nil)
 		default:
 			n.mayBeTorn.Store(true)
