@@ -159,6 +159,16 @@ func (p pusher) Push(ref netio.ConnRef, frame []byte) bool {
 	return p.front.Post(netio.Mail{Kind: netio.MailResponse, Ref: ref, Buf: buf})
 }
 
+func (p pusher) PushUnlimited(ref netio.ConnRef, frame []byte, dequeued func()) bool {
+	ls := p.loops[ref.Loop]
+	return ls.Post(frontend.TaskFunc(func() {
+		dequeued()
+		if nc := ls.Net.Conn(ref); nc != nil && !nc.Closed() {
+			nc.Out = append(nc.Out, frame...)
+		}
+	}))
+}
+
 func (p pusher) Close(ref netio.ConnRef, reason string) {
 	ls := p.loops[ref.Loop]
 	ls.Post(frontend.TaskFunc(func() {

@@ -140,3 +140,42 @@ func TestAdminRequestsNeedOnlyTheFieldsThatTheyUse(t *testing.T) {
 	config := b.Admin.ExpectReply(0, wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: "T"}, "")
 	testutil.Contains(t, "the topic", string(config.Body), wire.TopicFilterSingleTag)
 }
+
+// Every member is notified of every change. In a thorough run, that makes 1,000,000 notifications
+// when the members join, and as many when they leave, which is far more than a loop's mailbox
+// holds. A quick run only shows that the notifications are written.
+func TestMembersThatJoinAndLeaveTogetherCloseNoConnection(t *testing.T) {
+	const groups = 50
+	members := testutil.Rounds(10, 200)
+	var consumers []string
+	for i := range groups {
+		consumers = append(consumers, fmt.Sprintf(`{"groupName":"g%d","consumeType":"CONSUME_PASSIVELY","messageModel":"CLUSTERING"}`, i))
+	}
+	Shapes(t, func(t *testing.T, settings ...string) {
+		b := Start(t, With(settings...))
+		clients := make([]*Client, members)
+		for i := range clients {
+			clients[i] = Dial(t, b.Addr, wire.EncodingJSON)
+		}
+		for i, c := range clients {
+			beat := fmt.Appendf(nil, `{"clientID":"c%d","consumerDataSet":[%s]}`, i, strings.Join(consumers, ","))
+			c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestHeartBeat, 1, 0, wire.LanguageJava, wire.Version, nil, beat))
+		}
+		testutil.Eventually(t, "all members to join", func() bool { return b.Stats().ClientConnections == members })
+		for _, c := range clients {
+			notifications := 0
+			for !c.Receive().IsResponse() {
+				notifications++
+			}
+			if notifications < groups {
+				t.Fatalf("a new member got %d notifications before its response, want at least %d", notifications, groups)
+			}
+		}
+
+		for _, c := range clients[1:] {
+			c.Close()
+		}
+		testutil.Eventually(t, "all members but the first to leave", func() bool { return b.Stats().ClientConnections == 1 })
+		testutil.Equal(t, "responses that a full mailbox has dropped", b.Stats().Network.MailDropped, 0)
+	})
+}

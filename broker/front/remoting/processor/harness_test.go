@@ -88,6 +88,11 @@ func (b *fixture) Push(ref netio.ConnRef, frame []byte) bool {
 	return true
 }
 
+func (b *fixture) PushUnlimited(ref netio.ConnRef, frame []byte, dequeued func()) bool {
+	dequeued()
+	return b.Push(ref, frame)
+}
+
 func (b *fixture) Close(netio.ConnRef, string) {}
 
 func (b *fixture) now() message.Millis { return message.Millis(b.clock.Load()) }

@@ -30,6 +30,10 @@ var (
 type Pusher interface {
 	// Push queues a frame, which is borrowed until Push returns, and reports whether it could.
 	Push(ref netio.ConnRef, frame []byte) bool
+	// PushUnlimited is like Push, but keeps the frame, and has no limit for the frames that are
+	// queued. So the caller must bound their number. If it returns true, it calls dequeued just
+	// before the frame is written, or is dropped because its connection has closed.
+	PushUnlimited(ref netio.ConnRef, frame []byte, dequeued func()) bool
 	Close(ref netio.ConnRef, reason string)
 }
 
@@ -45,6 +49,8 @@ type Table struct {
 	pusher  Pusher
 	opaque  atomic.Int32
 	waiting atomic.Int64
+	// notifications is the set of the notification values that are queued for writing.
+	notifications sync.Map
 
 	mu       sync.Mutex // guards the fields below
 	calls    map[int32]*call

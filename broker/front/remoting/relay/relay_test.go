@@ -17,6 +17,7 @@ import (
 
 // fakeClients records the opaques of calls.
 type fakeClients struct {
+	Pusher
 	mu     sync.Mutex
 	opaque []int32
 	gone   bool
@@ -33,8 +34,6 @@ func (f *fakeClients) Push(_ netio.ConnRef, frame []byte) bool {
 	f.opaque = append(f.opaque, c.Opaque)
 	return !f.gone
 }
-
-func (f *fakeClients) Close(netio.ConnRef, string) {}
 
 func response(opaque int32, body string) *wire.Command {
 	return &wire.Command{Opaque: opaque, Code: 7, Remark: []byte("said"), Body: []byte(body)}
@@ -143,6 +142,44 @@ type lastFrame struct {
 func (l *lastFrame) Push(ref netio.ConnRef, frame []byte) bool {
 	l.ref, l.frame = ref, bytes.Clone(frame)
 	return true
+}
+
+func (l *lastFrame) PushUnlimited(ref netio.ConnRef, frame []byte, dequeued func()) bool {
+	dequeued()
+	return l.Push(ref, frame)
+}
+
+// stalledLoop is a Pusher that writes nothing until the test calls a function of queue.
+type stalledLoop struct {
+	Pusher
+	queue   []func()
+	refuses bool
+}
+
+func (s *stalledLoop) PushUnlimited(_ netio.ConnRef, _ []byte, dequeued func()) bool {
+	if !s.refuses {
+		s.queue = append(s.queue, dequeued)
+	}
+	return !s.refuses
+}
+
+func TestOnlyEqualQueuedNotificationsAreMerged(t *testing.T) {
+	loop := &stalledLoop{refuses: true}
+	table := New(loop, budget.Limited(64<<20))
+	member, other := table.Peer(netio.ConnRef{Slot: 1, Gen: 1}), table.Peer(netio.ConnRef{Slot: 1, Gen: 2})
+	member.ConsumersChanged("g")
+	loop.refuses = false
+	member.ConsumersChanged("g")
+	testutil.Equal(t, "frames after a refused notification and another change", len(loop.queue), 1)
+	member.ConsumersChanged("g")
+	testutil.Equal(t, "frames after a change whose notification is queued", len(loop.queue), 1)
+	member.ConsumersChanged("h")
+	testutil.Equal(t, "frames after a change of another group", len(loop.queue), 2)
+	other.ConsumersChanged("g")
+	testutil.Equal(t, "frames after a change for another connection", len(loop.queue), 3)
+	loop.queue[0]()
+	member.ConsumersChanged("g")
+	testutil.Equal(t, "frames after a change that follows the write", len(loop.queue), 4)
 }
 
 func TestPeerEventsAreOnewayJSONRequests(t *testing.T) {
