@@ -58,7 +58,8 @@ type Apache struct {
 }
 
 // StartApache starts a name server and a broker on free loopback ports and returns once the broker
-// has registered. The caller must call Stop.
+// has registered. The caller must call Stop. Apache's bindAddress does not cover the port for
+// slaves or the proxy's ports, so those ports are open on every interface.
 func StartApache(options ApacheOptions) (*Apache, error) {
 	ports, err := NewBrokerPorts()
 	if err != nil {
@@ -88,6 +89,7 @@ func (a *Apache) Logs() string {
 func (a *Apache) Start() error {
 	settings := ShippedBrokerConf()
 	settings["brokerIP1"] = Loopback
+	settings["bindAddress"] = Loopback
 	settings["namesrvAddr"] = a.NameServer()
 	for key, value := range a.Options.Settings {
 		settings[key] = value
@@ -140,6 +142,7 @@ func (a *Apache) StartNameServer() error {
 		return err
 	}
 	nameServerConf, err := a.WriteConf("namesrv.conf", map[string]string{"listenPort": fmt.Sprint(a.Ports.NameServer),
+		"bindAddress":     Loopback,
 		"kvConfigPath":    filepath.Join(a.Options.Dir, "kvConfig.json"),
 		"configStorePath": filepath.Join(a.Options.Dir, "namesrv.properties")})
 	if err != nil {

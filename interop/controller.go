@@ -43,7 +43,7 @@ func (c *ApacheController) Start() error {
 	conf, err := c.apache.WriteConf("namesrv.conf", map[string]string{
 		"listenPort": fmt.Sprint(c.apache.Ports.NameServer), "enableControllerInNamesrv": "true", "controllerDLegerGroup": "g",
 		"controllerDLegerPeers": "n0-" + c.Addr(), "controllerDLegerSelfId": "n0", "controllerStorePath": filepath.Join(dir, "controller"),
-		"mappedFileSize": fmt.Sprint(16 << 20),
+		"mappedFileSize": fmt.Sprint(16 << 20), "bindAddress": Loopback,
 	})
 	if err != nil {
 		return err
@@ -85,6 +85,7 @@ func StartApacheReplica(options ApacheOptions) (p *Process, addr string, err err
 	maps.Copy(settings, map[string]string{"brokerIP1": Loopback, "brokerIP2": Loopback, "listenPort": fmt.Sprint(a.Ports.Broker),
 		"haListenPort": fmt.Sprint(a.Ports.Broker + 1), "storePathRootDir": a.StoreDir()})
 	maps.Copy(settings, options.Settings)
+	settings["bindAddress"] = settings["brokerIP1"]
 	conf, err := a.WriteConf("broker.conf", settings)
 	if err != nil {
 		return nil, "", err

@@ -122,10 +122,11 @@ func (x *sharedStore) peregrine(listen, own string) func() (interop.Broker, erro
 	}
 }
 
-// apache returns a function that starts Apache, which listens on both IPv4 and IPv6.
+// apache returns a function that starts Apache, which listens on both IPv4 and IPv6. Apache can
+// bind only one address or all addresses, so this broker is not limited to loopback.
 func (x *sharedStore) apache(own string) func() (interop.Broker, error) {
 	return func() (interop.Broker, error) {
-		return interop.StartTestApache(x.dir, interop.InterchangeSettings(map[string]string{"brokerIP1": own}))
+		return interop.StartTestApache(x.dir, interop.InterchangeSettings(map[string]string{"bindAddress": "0.0.0.0", "brokerIP1": own}))
 	}
 }
 
