@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/testutil"
@@ -162,13 +163,21 @@ func TestMembersThatJoinAndLeaveTogetherCloseNoConnection(t *testing.T) {
 			c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestHeartBeat, 1, 0, wire.LanguageJava, wire.Version, nil, beat))
 		}
 		testutil.Eventually(t, "all members to join", func() bool { return b.Stats().ClientConnections == members })
-		for _, c := range clients {
-			notifications := 0
-			for !c.Receive().IsResponse() {
-				notifications++
-			}
-			if notifications < groups {
-				t.Fatalf("a new member got %d notifications before its response, want at least %d", notifications, groups)
+		for i, c := range clients {
+			// A notification may follow the response, if another member's change has queued it.
+			notified := map[string]bool{}
+			for isAnswered := false; !isAnswered || len(notified) < groups; {
+				cmd, err := c.ReadCommand(20 * time.Second)
+				if err != nil {
+					t.Fatalf("member %d was notified for %d of %d groups, and got its response: %v; then: %v",
+						i, len(notified), groups, isAnswered, err)
+				}
+				if cmd.IsResponse() {
+					isAnswered = true
+					continue
+				}
+				group, _ := cmd.GetExt("consumerGroup")
+				notified[string(group)] = true
 			}
 		}
 
