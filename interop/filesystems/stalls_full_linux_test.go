@@ -138,6 +138,10 @@ func recordOf(t *testing.T, addr string) (record stalls.Report) {
 	return record
 }
 
+// sending is held for reading during each send. A scene locks it to begin its fault while the
+// broker has no request to work on.
+var sending sync.RWMutex
+
 // startSenders starts four producers, so that each loop has one. Each waits for its response, and
 // then for 3 ms. stop returns their waits of over 10 ms.
 func startSenders(t *testing.T, s stallScene, protocol string) (stop func() []period) {
@@ -154,8 +158,11 @@ func startSenders(t *testing.T, s stallScene, protocol string) (stop func() []pe
 		interop.Must(t, send()) // this opens the connection
 		running.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(3 * time.Millisecond) {
+				sending.RLock()
 				began := time.Now()
-				if err := send(); err != nil {
+				err := send()
+				sending.RUnlock()
+				if err != nil {
 					t.Error(err)
 					return
 				}
@@ -256,11 +263,18 @@ func brokerInCgroup(t *testing.T, conf interop.Conf, controller string) (_ *inte
 }
 
 // A frozen cgroup, as with "docker pause", leaves no trace but the lost time, like a paused
-// machine.
+// machine. So the broker recognizes it only if an event loop was waiting for input. A freeze in the
+// middle of a request looks like a wait for a lock, and its cause is unknown. That would happen to
+// one freeze in six, so the freeze begins between two requests.
 func frozenBroker(t *testing.T, conf interop.Conf) stallScene {
 	r, set := brokerInCgroup(t, conf, "freezer")
 	return sceneOf(r, "", func() {
-		set("freezer.state", "FROZEN", "cgroup.freeze", "1")
+		func() {
+			sending.Lock()
+			defer sending.Unlock()
+			time.Sleep(time.Millisecond) // the loop's step ends a little after its response
+			set("freezer.state", "FROZEN", "cgroup.freeze", "1")
+		}()
 		time.Sleep(provokedLength)
 		set("freezer.state", "THAWED", "cgroup.freeze", "0")
 	})
