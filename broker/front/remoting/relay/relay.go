@@ -49,7 +49,8 @@ type Table struct {
 	pusher  Pusher
 	opaque  atomic.Int32
 	waiting atomic.Int64
-	// notifications is the set of the notification values that are queued for writing.
+	// notifications has a key of the type notification for each notification that is queued for
+	// writing. It is a set, so its values are nil.
 	notifications sync.Map
 
 	mu       sync.Mutex // guards the fields below
