@@ -120,7 +120,7 @@ func sendQueries(addr, topic, first string) (map[string]queryResponse, error) {
 // lacks reports whether the variant's field is required but missing, empty or negative.
 func (v variant) lacks(code int) bool {
 	switch v.field {
-	case "", "boundaryType", "committed":
+	case "", "boundaryType", "committed", "beginTimestamp":
 		return false
 	case "topic":
 		return v.fields["topic"] == "" && code != 33
@@ -186,6 +186,11 @@ func TestInvalidQueriesMatchApache(t *testing.T) {
 			// Our log begins with the state record of the topic, which no client may view.
 			if name == `33 offset "0"` {
 				theirs.code = 1
+			}
+			// Deliberately, a query without a start time begins at the time 0. Apache fails with a
+			// NullPointerException.
+			if v.field == "beginTimestamp" && v.fields["beginTimestamp"] == "" {
+				theirs = responses[1][`12 beginTimestamp "0"`]
 			}
 			if ours.code != theirs.code || ours.code == 0 && (ours.fields != theirs.fields || ours.empty != theirs.empty) {
 				t.Errorf("%s: peregrine %+v, Apache %+v", name, ours, theirs)
