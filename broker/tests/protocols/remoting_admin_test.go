@@ -185,6 +185,10 @@ func TestMembersThatJoinAndLeaveTogetherCloseNoConnection(t *testing.T) {
 			c.Close()
 		}
 		testutil.Eventually(t, "all members but the first to leave", func() bool { return b.Stats().ClientConnections == 1 })
+		// The first member has had a notification for each group, which must not suppress the next.
+		if _, err := clients[0].ReadCommand(20 * time.Second); err != nil {
+			t.Fatalf("the remaining member should be notified again, but its read ended with: %v", err)
+		}
 		testutil.Equal(t, "responses that a full mailbox has dropped", b.Stats().Network.MailDropped, 0)
 	})
 }
