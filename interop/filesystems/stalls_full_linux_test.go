@@ -362,7 +362,7 @@ func masterOfStoppedSlave(t *testing.T, conf interop.Conf) stallScene {
 // addressOf returns the address from which a slave has connected. That is the connection which
 // falls behind while the slave is stopped.
 func addressOf(slave, master *interop.Replica, send func() error) (addr string) {
-	slave.Signal(syscall.SIGSTOP)
+	interop.FreezeProcess(slave.T, slave.Process.Pid())
 	sent := make(chan error)
 	go func() { sent <- send() }()
 	interop.Await(master.T, "one slave to be behind", func() error {
