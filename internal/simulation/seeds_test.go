@@ -254,8 +254,10 @@ func TestSeeds(t *testing.T) {
 	if unused := total.meetings.unused(); len(unused) > 0 && isQuick() {
 		t.Errorf("no message had these features, so add a seed to quickSeeds: %s", strings.Join(unused, ", "))
 	}
-	// A few seeds are run to repeat a failure, and cannot have every pair.
-	if missing := total.meetings.missing(); len(missing) > 0 && total.seeds >= 50 {
+	// The default seeds are known to have every pair. Other seeds must be many more, because the
+	// rarest pairs meet only about once in 60 seeds, so a short run often lacks a pair by chance.
+	mustHaveEveryPair := (firstSeedNumber() == 1 && total.seeds >= 50) || total.seeds >= 1000
+	if missing := total.meetings.missing(); len(missing) > 0 && mustHaveEveryPair {
 		t.Errorf("these features never met: %s", strings.Join(missing, ", "))
 	}
 }
