@@ -100,6 +100,12 @@ func (s *simulation) findLeftover() (complaint string) {
 			return fmt.Sprintf("%s has a deleted name: %q", file, text)
 		}
 	}
+	// The search reads the broker's memory without its locks. That is safe, because all goroutines
+	// wait and the virtual clock stands still. But the race detector does not know that, and would
+	// report the next write of a goroutine that a timer wakes. So only other builds search.
+	if isRacing() {
+		return ""
+	}
 	search := tableSearch{seen: map[visit]bool{}}
 	return search.in(reflect.ValueOf(s.node.process.broker), "broker")
 }
