@@ -126,10 +126,13 @@ RUN =
 # Go runs as many parallel tests of a package as there are cores. Most of our parallel tests wait for timers or sockets, so two cores
 # would be idle for half of the time.
 PARALLEL_TESTS = $(shell cores=$$(getconf _NPROCESSORS_ONLN); echo $$((cores > 4 ? cores : 4)))
+# For the same reason, test one more package at once than there are cores. Several packages, such as bench, mostly wait in tests that
+# cannot run in parallel.
+PARALLEL_PACKAGES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 
 # RAPID_CHECKS is the number of random cases of each property test, by default 100.
 test:
-	@RAPID_CHECKS=20 $(RUN_TESTS) -parallel $(PARALLEL_TESTS)
+	@RAPID_CHECKS=20 $(RUN_TESTS) -parallel $(PARALLEL_TESTS) -p $(PARALLEL_PACKAGES)
 
 # The same tests, with the repetitions and further seeds that `make test` leaves out; see testutil.Thorough.
 test-thorough:
