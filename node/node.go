@@ -203,7 +203,7 @@ func (n *Node) setLimits() {
 	// An event loop keeps its processor while it waits for input. So add a processor for each loop
 	// beyond the default number, which is half the CPUs. Otherwise four loops on two CPUs would
 	// leave a single processor for all other work.
-	spare += max(0, n.cfg.EventLoops-max(1, sysio.CPUCount()/2))
+	spare += max(0, n.cfg.EventLoops-gateway.DefaultEventLoops())
 	sysio.AddSpareProcessors(spare)
 }
 

@@ -177,15 +177,18 @@ func (g *Gateway) brokerProtocol(p Ports) string {
 	return h2.Protocol
 }
 
+// DefaultEventLoops returns the number of event loops of a broker whose settings name no number.
+// It leaves half the CPUs for dispatch, syncs and the kernel.
+func DefaultEventLoops() int { return max(1, sysio.CPUCount()/2) }
+
 func (g *Gateway) netOptions() (netio.Options, error) {
 	cfg := g.o.Config
 	proxies, err := cfg.TrustedProxyPrefixes()
 	return netio.Options{
 		Handler: handler{g}, Logger: g.o.Logger, TLS: g.o.TLS, TrustedProxies: proxies, Proxied: g.proxied, Network: g.o.Security.Network,
 		Accounts: cfg.Authenticates(), Ledgers: g.o.Ledgers, Dropped: frontend.Discard,
-		Stalls: stalls.NewRecorder(time.Duration(cfg.StallThresholdMs)*time.Millisecond, g.o.Logger),
-		// By default half the CPUs are left for dispatch, syncs and the kernel.
-		EventLoops: cmp.Or(cfg.EventLoops, max(1, sysio.CPUCount()/2)),
+		Stalls:     stalls.NewRecorder(time.Duration(cfg.StallThresholdMs)*time.Millisecond, g.o.Logger),
+		EventLoops: cmp.Or(cfg.EventLoops, DefaultEventLoops()),
 		Limits: netio.Limits{
 			Connections: cfg.MaxConnections, IdleTimeout: time.Duration(cfg.ServerChannelMaxIdleTimeSeconds) * time.Second,
 			OutboundSoftBytes: int(cfg.OutboundSoftBytes), OutboundHardBytes: int(cfg.OutboundHardBytes),
