@@ -12,6 +12,7 @@ import (
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/front/remoting"
 	"peregrine/broker/monitor"
+	"peregrine/broker/replica/ha"
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/budget"
@@ -110,6 +111,9 @@ func New(o Options) (_ *Broker, err error) {
 	b.ledgers = b.gateway.Ledgers()
 	b.ledgers.Open(budget.Caches).SetUsed(b.ledgers.Memory().Caches().Sum(b.cfg.Tier != ""))
 	if err := b.makeConfigDir(); err != nil {
+		return nil, err
+	}
+	if err := ha.RecallSlave(b.fs, b.cfg); err != nil {
 		return nil, err
 	}
 	// The compactor is the exception to the order: the topic table tells it the kind of each topic

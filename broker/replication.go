@@ -237,7 +237,8 @@ func (r *role) announceEpoch(epoch int32) {
 // lead accepts slaves.
 func (r *role) lead(group ha.Group) error {
 	master, err := ha.StartMaster(ha.MasterOptions{
-		Options: r.options(), Listener: r.Listener, Allow: r.Allow, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged,
+		Options: r.options(), Listener: r.Listener, Allow: r.Allow, FS: r.b.fs,
+		Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged,
 	})
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -463,7 +464,7 @@ func (r *role) Status() ha.Status {
 	slave := r.slave
 	r.mu.Unlock()
 	copies := r.b.cfg.Copies()
-	status.Expected = max(copies.Total, r.b.cfg.InSyncReplicas, copies.InSyncMin)
+	status.Expected = max(copies.Total, r.b.cfg.InSyncReplicas, copies.InSyncMin, 1+r.b.cfg.SlaveAcks())
 	if r.epochs != nil {
 		status.Epochs = r.epochs.List()
 	}

@@ -32,7 +32,7 @@ func TestAnUnusualWaitForASlaveIsAStall(t *testing.T) {
 		c.MustSend(SendHeader("T", 0, ""), []byte("x"))
 	}
 	gate := b.Parts().Engine.Gate()
-	gate.AwaitReplicas(true)
+	gate.RequireSlaves()
 	c.Write(wire.AppendSendRequestV2(nil, c.Encoding, c.Next(), 0, SendHeader("T", 0, ""), []byte("x")))
 	testutil.Eventually(t, "a send at the gate", func() bool { return b.Stats().WaitingForSync > 0 })
 	time.Sleep(unusualWait)

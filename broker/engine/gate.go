@@ -39,13 +39,10 @@ func (g *Gate) init(e *Engine, cfg *config.Config) {
 	}
 }
 
-// AwaitReplicas makes the records from now on wait for replicas, and with countsSlaves also for
-// SlavesAcked. It is for a broker that learns this from its controller. It must not overlap with
-// SlavesAcked.
-func (g *Gate) AwaitReplicas(countsSlaves bool) {
-	if countsSlaves {
-		g.slaveAcks.CompareAndSwap(int64(store.Unlimited), int64(g.engine.store.Wrote()))
-	}
+// RequireSlaves makes the records from now on wait for SlavesAcked. It is for a broker that learns
+// while it runs that it has slaves. It must not overlap with SlavesAcked.
+func (g *Gate) RequireSlaves() {
+	g.slaveAcks.CompareAndSwap(int64(store.Unlimited), int64(g.engine.store.Wrote()))
 	g.unreplicated.Store(false)
 }
 

@@ -37,7 +37,8 @@ var (
 	errSlaveTimeout = wire.NewError(wire.ResponseFlushSlaveTimeout, engine.ErrSlaveTimeout.Error())
 
 	// ErrNoSlave answers a send that has not waited for its replicas; see engine.Gate.LacksSlaves.
-	ErrNoSlave = wire.NewError(wire.ResponseSlaveNotAvailable, "the message is stored, but too few slaves are available to copy it")
+	ErrNoSlave = wire.NewError(wire.ResponseSlaveNotAvailable,
+		"the message is stored, but too few slaves are available to copy it; start a slave, or lower inSyncReplicas if it is gone for good")
 )
 
 // IsStored reports whether err is about a send that is stored, but not synced or replicated.

@@ -17,12 +17,7 @@ func (d *doctor) checkReplication() {
 	if c.LocksOutSlaves(d.report.Origins) {
 		d.add(check, warn, "the HA port stays closed, because no slave could be verified", config.SlavesRemedy)
 	}
-	switch {
-	case c.EnableControllerMode:
-	case c.BrokerRole == config.SyncMaster && !d.isSet("inSyncReplicas"):
-		d.add(check, fail, "a SYNC_MASTER waits for its slave in RocketMQ 4, but not in RocketMQ 5 or here",
-			"set inSyncReplicas=2 to wait for the slave, or inSyncReplicas=1 to acknowledge a single copy")
-	case c.BrokerRole == config.Slave && !d.isSet("slaveReadEnable"):
+	if !c.EnableControllerMode && c.BrokerRole == config.Slave && !d.isSet("slaveReadEnable") {
 		d.add(check, warn, "consumers get nothing from this slave while its master is down, unlike in RocketMQ 4",
 			"set slaveReadEnable=true")
 	}
@@ -37,7 +32,7 @@ func (d *doctor) checkStoreOfRocketMQ4() {
 		return
 	}
 	if !d.isSet("transactionCheckInterval") {
-		d.add(check, warn, "an open transaction is now checked twice as often, and so given up in half the time",
+		d.add(check, warn, "an open transaction is now checked twice as often",
 			"set transactionCheckInterval=60000")
 	}
 	if d.cfg.HAPort() != d.cfg.ListenPort+1 {

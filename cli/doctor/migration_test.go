@@ -53,9 +53,7 @@ func TestReplicationThatWouldDoLess(t *testing.T) {
 		master + "aclEnable=true peregrine.apachePeers=mq":      "",
 		"aclEnable=true namesrvAddr=192.0.2.1:9876":             "peregrine.apachePeers",
 		"aclEnable=true":                                    "",
-		"brokerRole=SYNC_MASTER":                            "fail a SYNC_MASTER waits",
-		"brokerRole=SYNC_MASTER inSyncReplicas=1":           "",
-		"brokerRole=SYNC_MASTER inSyncReplicas=2":           "",
+		"brokerRole=SYNC_MASTER":                            "",
 		"brokerRole=SLAVE brokerId=1":                       "slaveReadEnable=true",
 		"brokerRole=SLAVE brokerId=1 slaveReadEnable=false": "",
 	})

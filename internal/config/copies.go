@@ -2,10 +2,10 @@ package config
 
 import "sync/atomic"
 
-// A group of three or more under peregrine's controller keeps two copies of what it acknowledges,
-// unless its keys say otherwise. A broker that runs no controller cannot tell from its file whose
-// controller it has, so that controller tells it. Apache's says nothing, and the files that were
-// written for it keep their meaning.
+// Under any controller, a send waits for the whole SyncStateSet unless the keys say otherwise. A
+// group of three or more under peregrine's controller also keeps two copies of what it
+// acknowledges. A broker that runs no controller cannot tell from its file whose controller it has,
+// so that controller tells it. Apache's controller says nothing.
 
 // replicasForTwoCopies is the size from which a group can keep two copies and still lose a member.
 const replicasForTwoCopies = 3
@@ -19,9 +19,9 @@ type Copies struct {
 
 // copyDefaults replaces the values of those keys that the user has not set.
 type copyDefaults struct {
-	// These say which of the three keys the user has set. A default never replaces such a value.
-	setsTotal, setsAllAck, setsMin bool
-	inForce                        atomic.Pointer[Copies]
+	// These say which keys the user has set. A default never replaces such a value.
+	setsTotal, setsMin bool
+	inForce            atomic.Pointer[Copies]
 }
 
 // Copies returns the values in force. They change with ExpectReplicas. Only Total can fall.
@@ -52,9 +52,6 @@ func (c *ReplicationConfig) ExpectReplicas(n int) {
 	if !d.setsTotal {
 		next.Total = n
 	}
-	if next.Total >= replicasForTwoCopies && !d.setsAllAck {
-		next.AllAck = true
-	}
 	if next.Total >= replicasForTwoCopies && next.AllAck && !d.setsMin {
 		next.InSyncMin = 2
 	}
@@ -71,13 +68,13 @@ func (c *Config) FirstElectionReplicas() int {
 	return min(total, replicasForTwoCopies)
 }
 
-// InForce returns a copy of c whose keys show the values of Copies.
+// InForce returns a copy of c whose keys show the values that apply now.
 func (c *Config) InForce() *Config {
 	shown := *c
 	copies := c.Copies()
 	shown.TotalReplicas = copies.Total
-	shown.AllAckInSyncStateSet = copies.AllAck
 	shown.MinInSyncReplicas = copies.InSyncMin
+	shown.InSyncReplicas = c.inSyncReplicas()
 	return &shown
 }
 
@@ -87,13 +84,12 @@ func (l *loader) defaultToTwoCopies(c *Config) {
 	if !c.EnableControllerMode || c.DLedgerMembers() > 0 { // checkDLedger has a rule of its own
 		return
 	}
-	c.copies = &copyDefaults{
-		setsTotal: l.isSet("totalReplicas"),
-		// A user who sets inSyncReplicas asks for a fixed number of acknowledgements. Turning on
-		// allAckInSyncStateSet by default would override that number.
-		setsAllAck: l.isSet("allAckInSyncStateSet") || l.isSet("inSyncReplicas"),
-		setsMin:    l.isSet("minInSyncReplicas"),
+	// A user who sets inSyncReplicas asks for a fixed number of acknowledgements. Turning on
+	// allAckInSyncStateSet by default would override that number.
+	if !l.isSet("allAckInSyncStateSet") && !l.isSet("inSyncReplicas") {
+		c.AllAckInSyncStateSet = true
 	}
+	c.copies = &copyDefaults{setsTotal: l.isSet("totalReplicas"), setsMin: l.isSet("minInSyncReplicas")}
 	peers, _ := c.ControllerPeers()
 	// Expect a replica for each controller, but at most three. Further controllers may have been
 	// added without a broker.
@@ -102,7 +98,7 @@ func (l *loader) defaultToTwoCopies(c *Config) {
 }
 
 // WaitsForAllReplicas reports whether sends and consumers wait for the whole SyncStateSet.
-func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.Copies().AllAck }
+func (c *Config) WaitsForAllReplicas() bool { return c.EnableControllerMode && c.AllAckInSyncStateSet }
 
 // SlaveAcks returns how many slaves, whichever they are, must have a message before it is
 // acknowledged.
@@ -115,7 +111,21 @@ func (c *Config) SlaveAcks() int {
 	case !c.EnableControllerMode && c.BrokerRole != SyncMaster:
 		return 0
 	}
-	return c.InSyncReplicas - 1
+	return c.inSyncReplicas() - 1
+}
+
+// ExpectSlave records that this broker has had a slave. It reports whether that makes sends wait,
+// which is so at the first call on a SYNC_MASTER whose settings lack inSyncReplicas.
+func (c *ReplicationConfig) ExpectSlave() (beginsToWait bool) {
+	return c.hasHadSlave != nil && !c.hasHadSlave.Swap(true)
+}
+
+// inSyncReplicas returns the value of that key that applies now.
+func (c *ReplicationConfig) inSyncReplicas() int {
+	if c.hasHadSlave != nil && c.hasHadSlave.Load() {
+		return 2
+	}
+	return c.InSyncReplicas
 }
 
 // SyncStateSetMin returns the size below which the SyncStateSet does not shrink. Members are kept

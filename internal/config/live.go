@@ -98,7 +98,7 @@ func (l *Live) DropIneffective(settings map[string]string) (notes []string) {
 		switch k, isKnown := KeyNamed(name); {
 		case k.Pending == "queue timeouts":
 			reason = "a queued request never times out"
-		case isKnown && !k.Reload && settings[name] == Redact(name, k.Get(l.Get())):
+		case isKnown && !k.Reload && settings[name] == Redact(name, k.Get(l.Get().InForce())):
 			reason = "the value is unchanged"
 		}
 		if reason != "" && !load.warnOfDifference(brokerDifferences, Setting{Key: name, Value: settings[name]}) {

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -21,9 +22,9 @@ type ReplicationConfig struct {
 	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
 	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"replicas of this broker name; unset = as peregrine's controller says, at least the number of controllers"`
-	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before a SYNC_MASTER or an elected master acknowledges it"`
+	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before it is acknowledged; unset = 2 on a SYNC_MASTER that has had a slave"`
 	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends with fewer replicas in sync; unset = 2 with peregrine's controller and 3 replicas"`
-	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends wait for the whole SyncStateSet; unset = true with our controller and 3 replicas"`
+	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends wait for the whole SyncStateSet; unset = true, unless inSyncReplicas is set"`
 	SlaveTimeout         int64 `key:"slaveTimeout" default:"3000" unit:"ms" range:"1.." reload:"yes" doc:"how long a send waits for replicas before FLUSH_SLAVE_TIMEOUT"`
 	SlaveReadEnable      bool  `key:"slaveReadEnable" default:"false" reload:"yes" doc:"serve pulls on a slave; on a master, direct lagging consumers to one"`
 
@@ -43,6 +44,9 @@ type ReplicationConfig struct {
 
 	// copies is nil without a controller. All copies of a Config share it.
 	copies *copyDefaults
+	// hasHadSlave is nil except on a SYNC_MASTER without inSyncReplicas; see ExpectSlave. All copies
+	// of a Config share it.
+	hasHadSlave *atomic.Bool
 }
 
 // StartsAsSlave reports whether the log can receive records from another broker. That is so for
@@ -129,10 +133,9 @@ func (l *loader) checkReplication(c *Config) {
 	}
 	switch {
 	case c.EnableControllerMode:
-		// Whether sends wait for slaves depends on what the controller reports, which is not known
-		// yet. The broker warns when it is elected master.
+		// If the keys let sends wait for no slave, the broker warns when it is elected master.
 	case c.BrokerRole == SyncMaster && !l.isSet("inSyncReplicas"):
-		l.warn(l.setting("brokerRole", c), "sends wait for no slave, as in RocketMQ 5; set inSyncReplicas=2 to wait as RocketMQ 4 does")
+		c.hasHadSlave = new(atomic.Bool)
 	case c.InSyncReplicas > 1 && c.BrokerRole == AsyncMaster:
 		l.warn(l.setting("inSyncReplicas", c), "has no effect unless brokerRole is SYNC_MASTER")
 	}

@@ -15,13 +15,13 @@ func TestThreeReplicasKeepTwoCopiesByDefault(t *testing.T) {
 		three + embedded:                                "3 true 2",
 		three + "totalReplicas=3":                       "3 true 2",
 		three:                                           "3 true 2",
-		three + embedded + "totalReplicas=2":            "2 false 1",
+		three + embedded + "totalReplicas=2":            "2 true 1",
 		three + embedded + "minInSyncReplicas=1":        "3 true 1",
 		three + embedded + "allAckInSyncStateSet=false": "3 false 1",
 		three + embedded + "inSyncReplicas=2":           "3 false 1",
 
-		embedded + "enableControllerMode=true controllerDLegerPeers=n0-h:1": "1 false 1",
-		"enableControllerMode=true controllerAddr=h:1 totalReplicas=3":      "3 false 1",
+		embedded + "enableControllerMode=true controllerDLegerPeers=n0-h:1": "1 true 1",
+		"enableControllerMode=true controllerAddr=h:1 totalReplicas=3":      "3 true 1",
 	} {
 		c, _, err := Cmdline.Load(strings.Fields(settings), func(string) string { return "" }, nil)
 		if err != nil {
@@ -41,13 +41,13 @@ func TestTheControllerDecidesTheDefaults(t *testing.T) {
 		want     Copies
 	}{
 		{"", []int{3}, Copies{3, true, 2}},
-		{"", []int{1, 2}, Copies{2, false, 1}},
+		{"", []int{1, 2}, Copies{2, true, 1}},
 		{"", []int{3, 0, 2}, Copies{3, true, 2}},
 		{"", []int{3, 4, 3}, Copies{3, true, 2}},
-		{"", []int{1, 2, 1}, Copies{1, false, 1}},
-		{"totalReplicas=3", []int{0}, Copies{3, false, 1}},
+		{"", []int{1, 2, 1}, Copies{1, true, 1}},
+		{"totalReplicas=3", []int{0}, Copies{3, true, 1}},
 		{"totalReplicas=3", []int{1}, Copies{3, true, 2}},
-		{"totalReplicas=1", []int{3}, Copies{1, false, 1}},
+		{"totalReplicas=1", []int{3}, Copies{1, true, 1}},
 		{"allAckInSyncStateSet=true", []int{3}, Copies{3, true, 2}},
 		{"allAckInSyncStateSet=false", []int{3}, Copies{3, false, 1}},
 		{"minInSyncReplicas=1", []int{3}, Copies{3, true, 1}},
@@ -59,6 +59,22 @@ func TestTheControllerDecidesTheDefaults(t *testing.T) {
 			cfg.ExpectReplicas(n)
 		}
 		equal(t, fmt.Sprint(c.settings, c.told), changed.Copies(), c.want)
+	}
+}
+
+func TestOnlyASyncMasterWithoutInSyncReplicasBeginsToWaitForASlave(t *testing.T) {
+	for settings, want := range map[string]string{ // slaves to wait for, before and after, and the key as it is shown
+		"brokerRole=SYNC_MASTER":                                                "0 1 2",
+		"brokerRole=SYNC_MASTER\ninSyncReplicas=1":                              "0 0 1",
+		"brokerRole=SYNC_MASTER\ninSyncReplicas=3":                              "2 2 3",
+		"brokerRole=ASYNC_MASTER":                                               "0 0 1",
+		"brokerRole=SYNC_MASTER\nenableControllerMode=true\ncontrollerAddr=h:1": "0 0 1",
+	} {
+		c, _ := mustLoad(t, settings)
+		changed := *c // as by UPDATE_BROKER_CONFIG
+		before := c.SlaveAcks()
+		c.ExpectSlave()
+		equal(t, settings, fmt.Sprint(before, changed.SlaveAcks(), changed.InForce().InSyncReplicas), want)
 	}
 }
 

@@ -98,8 +98,7 @@ func TestPageRocketMQ4(t *testing.T) {
 
 	p := h.page("migrate/rocketmq-4.md")
 	p.substitute("SECRET", strings.Repeat("5e", 32))
-	p.runTo("inSyncReplicas")
-	h.fails("mq0", "peregrine doctor -c broker.conf", "inSyncReplicas=1")
+	p.runTo("slaveReadEnable")
 	h.prints("mq1", "peregrine doctor -c broker.conf", "transactionCheckInterval=60000")
 	p.runTo("disable --now")
 	p.runInTurn(func(host string) {

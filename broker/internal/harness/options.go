@@ -105,7 +105,7 @@ func WithLightQueues() Option { return With(LightSettings...) }
 func AsReplica() Option {
 	return func(s *setup) {
 		s.replica = true
-		s.settings = append(s.settings, "enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true")
+		s.settings = append(s.settings, "enableControllerMode=true", "controllerAddr=127.0.0.1:1")
 		s.dialAdmin = (*Broker).Connect
 	}
 }

@@ -184,6 +184,34 @@ func TestEachOfSeveralReplicasCounts(t *testing.T) {
 	}
 }
 
+func TestSyncMasterWaitsOnceItsFirstSlaveIsNearTheEnd(t *testing.T) {
+	master := newNode(t, []string{"brokerRole=SYNC_MASTER"}, "haMaxGapNotInSync=1000")
+	addr := master.lead()
+	master.expectAck(master.put(50, "without a slave"))
+
+	slave := connect(t, addr, 0)
+	slave.report(0)
+	testutil.Eventually(t, "the slave to connect", func() bool { return len(master.master.Status().Slaves) == 1 })
+	end := master.put(1, "while the slave copies the log")
+	master.expectAck(end)
+
+	testutil.Eventually(t, "the whole log to be sent", func() bool { return master.master.Status().Slaves[0].Sent == end })
+	slave.report(end)
+	testutil.Eventually(t, "the slave to be in sync", func() bool { return master.master.Status().InSync == 2 })
+	end = master.put(1, "with a frozen slave")
+	master.expectNoAck(end)
+	slave.report(end)
+	master.expectAck(end)
+
+	for disk, want := range map[*faultfs.FS]int{master.disk: 1, faultfs.New(): 0} {
+		restarted := newNode(t, []string{"brokerRole=SYNC_MASTER"}).Config
+		must(t, RecallSlave(disk, restarted))
+		if got := restarted.SlaveAcks(); got != want {
+			t.Errorf("after a restart, sends wait for %d slaves, want %d", got, want)
+		}
+	}
+}
+
 func TestAllowList(t *testing.T) {
 	master := newNode(t, syncMaster)
 	master.put(3, "secret")

@@ -5,6 +5,7 @@
 //	frames.go   the frames of both protocols
 //	epochs.go   epochFileCheckpoint, and where two logs part
 //	master.go   accepts slaves and turns their reports into acknowledgements
+//	hadslave.go the file by which a SYNC_MASTER remembers that it has had a slave
 //	sender.go   one connection of a master
 //	syncset.go  the SyncStateSet
 //	slow.go     finds a slave that is much slower than the others

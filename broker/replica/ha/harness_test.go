@@ -30,7 +30,7 @@ const segment = 16 << 10
 var (
 	syncMaster   = []string{"brokerRole=SYNC_MASTER", "inSyncReplicas=2"}
 	classicSlave = []string{"brokerRole=SLAVE", "brokerId=1"}
-	elected      = []string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1", "allAckInSyncStateSet=true"}
+	elected      = []string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1"}
 )
 
 func must(t testing.TB, err error) {
@@ -100,7 +100,7 @@ func (n *node) lead(change ...func(*MasterOptions)) string {
 	n.stop()
 	listener, err := sysio.Listen(testutil.NetworkOf(n.t), "127.0.0.1:0")
 	must(n.t, err)
-	o := MasterOptions{Options: n.Options, Listener: listener, OnSetSize: func(int) {}}
+	o := MasterOptions{Options: n.Options, Listener: listener, FS: n.disk, OnSetSize: func(int) {}}
 	for _, f := range change {
 		f(&o)
 	}

@@ -19,6 +19,7 @@ import (
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/internal/sysio"
 	"peregrine/internal/tlsconfig"
 	"peregrine/store"
 )
@@ -42,6 +43,7 @@ type MasterOptions struct {
 	Listener net.Listener
 	// Allow lists who may connect; nil means anyone.
 	Allow *allowlist.List
+	FS    sysio.FS // of the store
 
 	// The remaining fields are required in controller mode.
 	Group      Group
@@ -303,13 +305,19 @@ func (m *Master) countSlaves() {
 	if m.protocol() {
 		return
 	}
-	missing := m.Config.SlaveAcks()
+	near := 0
 	for _, c := range m.conns {
 		if c.started && int64(m.Store.Wrote()-max(c.acked, c.from)) <= m.Config.HaMaxGapNotInSync {
-			missing--
+			near++
 		}
 	}
-	m.gate.SetLacksSlaves(missing > 0)
+	// A first slave counts only once it is near the end. It may need hours to copy the log, and
+	// no send would succeed during that time.
+	if near > 0 && m.Config.ExpectSlave() {
+		m.gate.RequireSlaves()
+		m.rememberSlave()
+	}
+	m.gate.SetLacksSlaves(near < m.Config.SlaveAcks())
 }
 
 // advance tells the gate how much of the log the slaves have reported, which releases the responses

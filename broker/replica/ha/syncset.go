@@ -107,10 +107,9 @@ func (m *Master) followCopies() {
 	if !copies.AllAck {
 		return
 	}
-	if len(m.set.Members) > 1 || m.set.proposed != nil || len(m.set.joining) > 0 {
-		m.gate.HoldConfirmed()
+	if m.Config.SlaveAcks() > 0 {
+		m.gate.RequireSlaves()
 	}
-	m.gate.AwaitReplicas(m.Config.SlaveAcks() > 0)
 	// If inSync is still 0, this is the first assignment, and adopt is about to count the members
 	// and call OnSetSize.
 	if m.set.inSync > 0 {
