@@ -52,7 +52,7 @@ func (b *Broker) openServices() (err error) {
 	})
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
-		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers, Logger: b.logger,
+		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers,
 	})
 	b.transactions = b.newTransactions(halves)
 	b.delays, err = delay.Open(delay.Options{

@@ -11,7 +11,6 @@
 package fetch
 
 import (
-	"log/slog"
 	"sync/atomic"
 
 	"peregrine/broker/filter"
@@ -40,7 +39,6 @@ type Options struct {
 	Pulled      *offsets.Positions // where each group's next pull starts
 	Polls       *longpoll.Table
 	Stats       *stats.Table
-	Logger      *slog.Logger
 	MemoryBytes int64           // physical memory of the machine
 	Ledgers     *budget.Ledgers // optional
 }
@@ -55,7 +53,6 @@ type Service struct {
 	pulled      *offsets.Positions
 	polls       *longpoll.Table
 	stats       *stats.Table
-	logger      *slog.Logger
 	filters     *filter.Cache
 	memoryBytes int64
 	queues      *budget.Pool                  // see findQueue
@@ -75,7 +72,7 @@ func New(o Options) *Service {
 	cluster := []byte(o.Config.BrokerClusterName)
 	s := &Service{
 		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
-		polls: o.Polls, stats: o.Stats, logger: o.Logger, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
+		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
 		queues:     o.Ledgers.Open(budget.Queues),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}

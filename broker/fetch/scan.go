@@ -68,7 +68,6 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 	if r.pending != nil || !r.filter.Parsed() || r.filter.Parse() != nil {
 		return store.ErrWouldBlock
 	}
-	r.filter.WarnIfMistaken(s.logger, r.group.Name(), r.topic.Name())
 	err := s.scan(r, mode, res)
 	// If retention deleted the units during the read, the queue has a new minimum.
 	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < scanAttemptsMax; tries++ {

@@ -1,7 +1,6 @@
 package filter
 
 import (
-	"log/slog"
 	"sync"
 	"sync/atomic"
 
@@ -37,8 +36,7 @@ type sqlFilter struct {
 
 	once       sync.Once
 	parsed     atomic.Bool
-	warned     atomic.Bool
-	expression *sql92.Expression // nil if err is set
+	expression *sql92.Expression // not to be used if err is set
 	err        *wire.Error
 }
 
@@ -50,6 +48,9 @@ func (f *sqlFilter) parse() *wire.Error {
 	f.once.Do(func() {
 		var err error
 		f.expression, err = sql92.Compile(f.text)
+		if err == nil {
+			err = f.expression.Mistake()
+		}
 		if err != nil {
 			f.err = parseFailed("invalid SQL92 expression: " + err.Error())
 		}
@@ -78,18 +79,6 @@ func (m *Matcher) Parse() *wire.Error {
 		return nil
 	}
 	return m.sql.parse()
-}
-
-// WarnIfMistaken logs, once for each compiled expression, a mistake that can make a group skip
-// messages without an error. Parse must have succeeded.
-//
-// hot: 0 allocs, except for that line.
-func (m *Matcher) WarnIfMistaken(logger *slog.Logger, group, topic string) {
-	if m.sql == nil || m.sql.expression.Mistake() == "" || m.sql.warned.Swap(true) {
-		return
-	}
-	logger.Warn("an SQL92 filter probably has a mistake", "group", names.Quote(group), "topic", names.Quote(topic),
-		"filter", names.Quote(m.sql.text), "hint", m.sql.expression.Mistake())
 }
 
 // LoopCostMax is the total Cost that an event loop spends on one pull or pop, which takes less than

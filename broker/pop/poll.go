@@ -94,7 +94,6 @@ func (s *Service) Search(p *Poll, mode store.ReadMode) (wait bool, err *wire.Err
 		if err := p.Filter.Parse(); err != nil {
 			return false, err
 		}
-		p.Filter.WarnIfMistaken(s.o.Logger, p.Group, p.Topic)
 	}
 	if err := p.validate(); err != nil {
 		return false, err

@@ -11,6 +11,7 @@
 package sql92
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -43,16 +44,16 @@ type Expression struct {
 	testsText, ignoresText bool
 }
 
-// Mistake describes a part of the expression that is valid, but was probably meant otherwise. It
-// returns "" if there is no such part.
-func (e *Expression) Mistake() string {
+// Mistake returns an error for an expression that Apache RocketMQ accepts, but that does not select
+// what its author meant. A group with such a filter would pass over messages that it wants.
+func (e *Expression) Mistake() error {
 	switch {
 	case e.testsText:
-		return "a quoted text is the same for every message; write the name of a property without quotes, as in TAGS = 'A'"
+		return errors.New("a quoted text is the same for every message; write the name of a property without quotes, as in TAGS = 'A'")
 	case e.ignoresText:
-		return "the text after the first complete expression is ignored; join conditions with AND or OR"
+		return errors.New("text follows the first complete expression; join conditions with AND or OR")
 	}
-	return ""
+	return nil
 }
 
 type operator uint8
@@ -137,7 +138,9 @@ func (c *compiler) add(n node) *node {
 	isTest := n.op >= opEqual
 	comparesProperty := n.right != nil && n.right.op != opConstant
 	if isTest && n.left != nil && n.left.isConstant(kindString) && !comparesProperty {
-		c.testsText = true
+		// Programs that build a filter from parts often begin it with '1' = '1'.
+		isTautology := n.op == opEqual && n.right.value == n.left.value
+		c.testsText = c.testsText || !isTautology
 	}
 	return &n
 }

@@ -149,27 +149,24 @@ func TestGoConsumerPullsBeforeItsHeartbeatUnlessItCouldUseSQL(t *testing.T) {
 	}
 }
 
-func TestFilterThatQuotesAPropertyIsReportedOnce(t *testing.T) {
+func TestMistakenFilterIsRejectedAndSkipsNothing(t *testing.T) {
 	t.Parallel()
-	b := Start(t, With("enablePropertyFilter=true"))
+	b := Start(t, With(PropertyFilter))
 	c := b.Connect()
 	c.SendNumbered("T", "", 1)
 	c.Drain("T", 0, 0, 1)
-	warnings := 0
-	for expression, isMistaken := range map[string]bool{"'TAGS' = 'A' AND k = 'v'": true, "'k' IS NULL": true, "'k' CONTAINS 'v'": true,
-		"k = 1 j = 2": true, "k = 007": true, "'A' = TAGS": false, "1 = 1 AND k <> 'v'": false} {
-		pop := PopHeader("G", "T", 0)
-		pop.ExpType, pop.Exp = "SQL92", expression
-		pull := SQLPull(PullHeader("T", 0, 0, expression))
-		for range 2 {
-			c.Call(wire.RequestPopMessage, pop, nil)
-			c.Pull(pull)
-		}
-		if isMistaken {
-			warnings += 2 // pulls and pops each compile it
-		}
-		if got := b.Log.Count("probably has a mistake"); got != warnings {
-			t.Fatalf("%d warnings after %s, want %d", got, expression, warnings)
-		}
+	pop := PopHeader("G", "T", 0)
+	pop.ExpType = "SQL92"
+	for expression, problem := range map[string]string{"'n' = '1'": "without quotes", "'TAGS' = 'A' AND n = 1": "without quotes",
+		"'n' IS NULL": "without quotes", "'n' CONTAINS '1'": "without quotes",
+		"n = 2 n = 1": "AND or OR", "n = 008": "AND or OR"} {
+		pop.Exp = expression
+		ExpectRemark(t, c.Call(wire.RequestPopMessage, pop, nil), wire.ResponseSubscriptionParseFailed, problem)
+		ExpectRemark(t, c.Pull(SQLPull(PullHeader("T", 0, 0, expression))), wire.ResponseSubscriptionParseFailed, problem)
 	}
+	for _, expression := range []string{"'1' = n", "1 = 1 AND n <> '2'", "'1' = '1' AND n = 1"} {
+		testutil.Equal(t, expression, c.Pull(SQLPull(PullHeader("T", 0, 0, expression))).Code, int32(wire.ResponseSuccess))
+	}
+	pop.Exp = "n = 1"
+	c.ExpectPop(pop, "1")
 }
