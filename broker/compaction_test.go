@@ -233,8 +233,8 @@ func testNewSlaveFetches(t *testing.T, padded, polled bool) {
 	master.Admin.Put("Idle", "c=1 c=2")
 	master.Admin.CreateWith("Closed", compacted)
 	master.Admin.Put("Closed", "c=1")
-	master.Admin.ExpectReply(0, wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "Closed", DefaultTopic: "TBW102",
-		ReadQueueNums: 1, WriteQueueNums: 2, Perm: 2, TopicFilterType: "SINGLE_TAG"}, "") // it must not keep the slave out
+	// A topic that cannot be read must not keep the slave out.
+	master.UpdateTopic(wire.TopicConfig{TopicName: "Closed", ReadQueueNums: 1, WriteQueueNums: 2, Perm: 2}, "")
 	awaitCompaction(master, 4)
 	for range 12 {
 		master.Admin.MustSend(SendHeader("Other", 0, ""), make([]byte, 50_000))

@@ -58,7 +58,7 @@ func TestLagFollowsTheNumberOfQueues(t *testing.T) {
 	fillQueues(c, 8, 10)
 	expectLag(b, c, 80, 80)
 
-	c.CreateTopic("T", 1)
+	b.AddTopic("T", "", 1) // a request could not hide the unread queues
 	expectLag(b, c, 10, 10)
 }
 

@@ -186,7 +186,8 @@ func numberAfter(prefix, text string) int {
 }
 
 func topicShape(value int) (perm, read, write int32) {
-	return []int32{6, 4, 2}[value%3], int32(1 + value%4), int32(1 + value%5)
+	write = int32(1 + value%5)
+	return []int32{6, 4, 2}[value%3], write + int32(value%4), write
 }
 
 // staticTopic has one more logical queue than its value.

@@ -220,9 +220,7 @@ func TestHeldPullIsForbiddenLater(t *testing.T) {
 	b := Start(t, With(SmallFiles))
 	admin := Dial(t, b.Addr, wire.EncodingJSON)
 	topic := func(name string, perm, queues int32) {
-		admin.Call(wire.RequestUpdateAndCreateTopic,
-			&wire.CreateTopicRequestHeader{Topic: name, DefaultTopic: "TBW102", ReadQueueNums: queues, WriteQueueNums: 1,
-				Perm: perm, TopicFilterType: "SINGLE_TAG"}, nil)
+		b.UpdateTopic(wire.TopicConfig{TopicName: name, ReadQueueNums: queues, WriteQueueNums: 1, Perm: perm}, "")
 	}
 	for name, c := range map[string]struct {
 		forbid func(name string)

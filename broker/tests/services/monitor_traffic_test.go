@@ -154,8 +154,8 @@ func TestDiagnosisIgnoresTheOrderOfTags(t *testing.T) {
 func TestDiagnosisOfQueuesThatCannotBeRead(t *testing.T) {
 	s, _, _ := workingScene(t)
 	setQueues := func(read, write int32) {
-		s.c.MustCall(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "T", DefaultTopic: "TBW102",
-			ReadQueueNums: read, WriteQueueNums: write, Perm: 6, TopicFilterType: "SINGLE_TAG"}, "")
+		// No request can hide a queue, but the store of an earlier release may have such a topic.
+		s.UpdateTopic(wire.TopicConfig{TopicName: "T", ReadQueueNums: read, WriteQueueNums: write, Perm: 6}, "")
 	}
 	setQueues(2, 1)
 	s.expectSummary(groupWorks)

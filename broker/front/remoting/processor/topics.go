@@ -2,6 +2,7 @@ package processor
 
 import (
 	"cmp"
+	"fmt"
 
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
@@ -49,6 +50,9 @@ func (s *service) setTopic(r *Request, h wire.CreateTopicRequestHeader, mapping 
 			return rejection.Reply()
 		}
 	}
+	if rejection := s.checkReadQueues(&config); rejection != nil {
+		return rejection.Reply()
+	}
 	rejection := s.Topics.UpdateOrCreate(r.adminAccount(), config)
 	return s.replyToChange(r, rejection, "topic set by an administrator",
 		"topic", h.Topic, "read", h.ReadQueueNums, "write", h.WriteQueueNums, "perm", h.Perm)
@@ -70,8 +74,41 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 	if body.TopicConfigList == nil {
 		return failure(wire.ResponseSystemError, "the body lacks topicConfigList")
 	}
+	for i := range body.TopicConfigList {
+		if rejection := s.checkReadQueues(&body.TopicConfigList[i]); rejection != nil {
+			return rejection.Reply()
+		}
+	}
 	rejection := s.Topics.UpdateOrCreateAll(r.adminAccount(), body.TopicConfigList)
 	return s.replyToChange(r, rejection, "topics set by an administrator", "topics", len(body.TopicConfigList))
+}
+
+// checkReadQueues rejects settings with which consumers could not read a queue that producers write
+// to, or in which a group has unread messages. Such settings are rarely meant: "mqadmin
+// updateTopic" sets 8 queues unless it is given a number.
+func (s *service) checkReadQueues(config *wire.TopicConfig) *wire.Error {
+	name, readable := config.TopicName, config.ReadQueueNums
+	if readable >= 0 && config.WriteQueueNums > readable {
+		return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("topic %s would have writeQueueNums=%d and readQueueNums=%d, "+
+			"so some messages could never be read; give it as many read queues", names.Quote(name), config.WriteQueueNums, readable))
+	}
+	topic := s.Topics.Find(name)
+	if topic == nil || readable >= topic.Config().ReadQueueNums {
+		return nil
+	}
+	groups := s.Offsets.GroupsOf(name)
+	for _, q := range s.Store.QueuesOf(name) {
+		for _, group := range groups {
+			offset, hasOffset := s.Offsets.Query([]byte(group), topic.NameBytes(), q.ID())
+			reads := s.Groups.Find(group) != nil && (hasOffset || s.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), q.ID()))
+			if int32(q.ID()) >= readable && reads && max(offset, q.First()) < q.Next() {
+				return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("%d read queues would hide messages that group %s "+
+					"has yet to consume in queue %d of topic %s; keep %d read queues and lower only the write queues "+
+					"until the group has caught up, or delete the group", readable, group, q.ID(), name, topic.Config().ReadQueueNums))
+			}
+		}
+	}
+	return nil
 }
 
 // pageOf returns the range of a paged response. It restarts at 0 if the table has changed since the
