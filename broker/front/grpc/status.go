@@ -110,12 +110,12 @@ func (s *Server) checkTopic(topic resource) (name string, found *topics.Topic, e
 	if err := topics.CheckName(name); err != nil {
 		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s", err.Remark)
 	}
-	// The namespace is otherwise ignored, but responses repeat it, so its length must be bounded.
+	// Responses repeat the namespace, so its length must be bounded.
 	if len(topic.namespace) > hostBytesMax {
 		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: resource_namespace is longer than %d bytes", hostBytesMax)
 	}
-	if len(topic.namespace) > 0 {
-		s.Clients.NoteNamespace(topic.namespace, "topic", name)
+	if err := s.Topics.CheckNamespace(found, topic.namespace); err != nil {
+		return "", nil, err
 	}
 	if s.Topics.IsSystemName(topic.name) {
 		return "", nil, errorf(pb.Code_ILLEGAL_TOPIC, "topic: %s is a system topic", name)

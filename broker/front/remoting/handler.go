@@ -2,15 +2,18 @@ package remoting
 
 import (
 	"peregrine/broker/front/frontend"
+	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/produce"
 	"peregrine/wire"
 )
 
-// conn is one connection, and implements frontend.Handler. Its own fields never change.
+// conn is one connection, and implements frontend.Handler.
 type conn struct {
 	*frontend.Conn
 	server *Server
 	loop   *loopState
+
+	lacksNamespace bool // see admitNamespace; only the loop uses it
 }
 
 func (s *Server) serve(port frontend.Port, lane frontend.Lane) {
@@ -46,6 +49,9 @@ func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 	if s.access != nil && !c.admit(cmd) {
 		return
 	}
+	if !c.lacksNamespace && !c.admitNamespace(cmd) {
+		return
+	}
 	switch row.RunsOn {
 	case wire.OnSendPath:
 		c.send(cmd, frame)
@@ -62,6 +68,24 @@ func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 			c.submit(cmd, frame)
 		}
 	}
+}
+
+// admitNamespace rejects a request whose topic belongs to another namespace. A client names its
+// namespace in all requests or in none, so most connections are searched for it only once.
+//
+// hot: 0 allocs on success.
+func (c *conn) admitNamespace(cmd *wire.Command) bool {
+	namespace, _ := cmd.GetExt(processor.NamespaceField)
+	c.lacksNamespace = len(namespace) == 0
+	name, found := cmd.GetExt("topic")
+	if !found {
+		name, _ = cmd.GetExt("b") // the topic in the short header of a send
+	}
+	err := c.server.o.Topics.CheckNamespace(c.server.o.Topics.Lookup(name), namespace)
+	if err != nil {
+		c.reject(cmd, err)
+	}
+	return err == nil
 }
 
 // portServes reports whether the port of the connection serves a request for the broker.

@@ -27,6 +27,9 @@ const IdempotenceWindow = "idempotence.window"
 // IdempotenceWindowMax is the shortest reserve.time, so that no original has expired by that.
 const IdempotenceWindowMax = 3600
 
+// Namespace is peregrine's attribute for the only namespace whose clients may use a topic.
+const Namespace = "namespace"
+
 // Definition is one attribute.
 type Definition struct {
 	Changeable bool // may be changed after the topic or group was created
@@ -46,12 +49,12 @@ func TopicSet() Set {
 		"reserve.time":          {Changeable: true, verify: within(-1, math.MaxInt64)},
 		"lite.topic.expiration": {Changeable: true, verify: within(-1, 43200)},
 		IdempotenceWindow:       {Changeable: true, verify: within(0, IdempotenceWindowMax)},
+		Namespace:               {Changeable: true, verify: anyText},
 	}
 }
 
 // GroupSet returns the attributes of subscription groups.
 func GroupSet() Set {
-	anyText := func(string) error { return nil }
 	return Set{
 		"priority.factor":                   {Changeable: true, verify: within(0, 100)},
 		"lite.bind.topic":                   {Changeable: true, verify: anyText},
@@ -63,6 +66,8 @@ func GroupSet() Set {
 		"lite.sub.wildcard":                 {Changeable: true, verify: anyText},
 	}
 }
+
+func anyText(string) error { return nil }
 
 func oneOf(values ...string) func(string) error {
 	return func(v string) error {

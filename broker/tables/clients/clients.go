@@ -79,9 +79,6 @@ type Registry struct {
 
 	mu        sync.RWMutex // guards consumers
 	consumers map[string]*ConsumerGroup
-
-	firstNamespace    atomic.Pointer[string] // see NoteNamespace
-	hasOtherNamespace atomic.Bool
 }
 
 // claim is the use of a client id by one user.

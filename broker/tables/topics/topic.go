@@ -31,7 +31,8 @@ type Topic struct {
 	opener    QueueOpener
 	extra     statefile.Extra // unknown JSON fields from the state file; immutable
 	state     atomic.Pointer[topicState]
-	lifetime  store.Lifetime // ended under mu
+	lifetime  store.Lifetime         // ended under mu
+	claimant  atomic.Pointer[string] // the namespace whose claim is being stored
 
 	queues atomic.Pointer[[]atomic.Pointer[store.Queue]] // cache of handles; see cachedQueuesMax
 	cached atomic.Int32                                  // handles in queues

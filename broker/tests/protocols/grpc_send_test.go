@@ -99,21 +99,6 @@ func TestGRPCRoutesFollowTheNameServersWritePermission(t *testing.T) {
 	}
 }
 
-func TestGRPCWarnsOnceThatNamespacesSeparateNothing(t *testing.T) {
-	t.Parallel()
-	b := Start(t, WithGRPC())
-	b.AddTopic("T", "", 1)
-	c := b.DialGRPC("c")
-	for _, namespace := range []string{"test", "test", "prod", "third"} {
-		m := NewMessage("T", "x")
-		m.Topic.ResourceNamespace = namespace
-		c.Send(m)
-	}
-	if b.Log.Count(" namespace=") != 2 || b.Log.Count("namespace=prod other=test") != 1 {
-		t.Errorf("the log has:\n%s", b.Log)
-	}
-}
-
 func TestGRPCRejectsInvalidSendsAndStoresNothing(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithGRPC(), With(LargeFiles))

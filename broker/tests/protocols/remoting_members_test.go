@@ -112,18 +112,6 @@ func TestEveryLanguageIsServed(t *testing.T) {
 	}
 }
 
-func TestHeartbeatsWarnOnceThatNamespacesSeparateNothing(t *testing.T) {
-	t.Parallel()
-	b := Start(t)
-	c := b.Connect()
-	for _, namespace := range []string{"", "test", "test", "prod", "third"} {
-		c.Write(FrameWith(wire.RequestHeartBeat, map[string]string{"nsd": "true", "ns": namespace}, `{"clientID":"app"}`))
-		c.ExpectCode(wire.ResponseSuccess)
-	}
-	testutil.Equal(t, "warnings", b.Log.Count(" namespace="), 2)
-	testutil.Equal(t, "warnings of the second namespace", b.Log.Count("namespace=prod other=test client=app"), 1)
-}
-
 // The C++ client sends the message model as a number, and 0 is BROADCASTING.
 func TestBroadcastingIsRecognizedInEverySpelling(t *testing.T) {
 	t.Parallel()

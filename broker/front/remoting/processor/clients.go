@@ -11,6 +11,10 @@ import (
 	"peregrine/wire"
 )
 
+// NamespaceField is the header field that a client with namespaceV2 adds to every request
+// (NamespaceRpcHook).
+const NamespaceField = "ns"
+
 // heartbeat serves HEART_BEAT (34; ClientManageProcessor.heartBeat).
 func (s *service) heartbeat(r *Request) wire.Reply {
 	var data *wire.HeartbeatData
@@ -32,10 +36,8 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if err := authorizeConsumers(r, data.ConsumerDataSet); err != nil {
 		return err.Reply()
 	}
-	// A client with namespaceV2 adds this field to every request (NamespaceRpcHook). Producers and
-	// consumers both send heartbeats, so sends and pulls need not look for it.
-	if namespace, _ := r.Cmd.GetExt("ns"); len(namespace) > 0 && len(namespace) <= clients.NameBytesMax {
-		s.Clients.NoteNamespace(namespace, "client", data.ClientID)
+	if err := s.checkNamespace(r, data.ConsumerDataSet); err != nil {
+		return err.Reply()
 	}
 	beat := clients.Heartbeat{
 		Client: clients.Client{Conn: r.Conn, Peer: r.Peer, Remote: cmp.Or(r.Claimed, r.Remote),
@@ -76,6 +78,18 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 		reply.Remark = overShare.Remark
 	}
 	return reply
+}
+
+// checkNamespace keeps a consumer out of its groups if one of its topics belongs to another
+// namespace. As a member, it would be given queues that it may not read.
+func (s *service) checkNamespace(r *Request, consumers []wire.ConsumerData) (err *wire.Error) {
+	namespace, _ := r.Cmd.GetExt(NamespaceField)
+	for _, c := range consumers {
+		for _, d := range c.SubscriptionDataSet {
+			err = cmp.Or(err, s.Topics.CheckNamespace(s.Topics.Find(d.Topic), namespace))
+		}
+	}
+	return err
 }
 
 // lacksClientID tells a clientID that is missing or null from an empty one, which is a valid id.
