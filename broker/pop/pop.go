@@ -35,6 +35,7 @@ type Request struct {
 	Wait         time.Duration   // how long to wait if there is no message
 	Filter       *filter.Matcher // Match and MatchProperties both apply; nil matches all
 	FromMin      bool            // initMode MIN
+	FromCreation bool            // the client cannot choose where its group starts; see Service.Begin
 	Ordered      bool
 	AttemptID    string // of an ordered pop: repeating it returns the same messages, uncounted
 	// CountsRepeat makes the repetition of AttemptID count as an attempt after all.

@@ -92,7 +92,7 @@ func (p *search) finish(err *wire.Error) *wire.Error {
 }
 
 // warnIfUnordered reports, once per subscription, a common mistake: order is a setting of the
-// group, and a FIFO topic alone does not give it.
+// group, and a FIFO topic gives it only to a group that is created by subscribing to the topic.
 func (p *search) warnIfUnordered() {
 	sub := p.sub
 	if sub.warned || p.r.Ordered || p.r.Probe || sub.topicRef.Config().Attributes["message.type"] != "FIFO" {
@@ -205,6 +205,12 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 		return ErrWouldBlock
 	}
 
+	if p.r.FromCreation && !p.r.Probe && len(sub.queues[0]) == 0 && retry == 0 {
+		if err := sub.s.Begin(p.r.Account, sub.groupRef, wire.SubscriptionData{Topic: sub.topic}); err != nil {
+			return readFailed(err)
+		}
+	}
+
 	// The request's initMode applies only to a new group. A group that already has queues reads an
 	// added queue from its first message, and so does every group in a retry topic, where skipping
 	// a message would lose it. start can usually tell from the offset table that a group is not
@@ -233,28 +239,6 @@ func (p *search) openQueues(retry uint8, topic *topics.Topic) *wire.Error {
 		sub.readable[retry] = n
 	}
 	return err
-}
-
-// start returns where a group begins to pop a queue (PopMessageProcessor.getInitOffset).
-func (s *Service) start(group []byte, topic *topics.Topic, id message.QueueID, fromMin bool) message.QueueOffset {
-	source := s.o.Store.LookupQueue(topic.NameBytes(), id)
-	if source == nil {
-		return 0 // it has never had a message, so all that come are new
-	}
-
-	if offset, ok := s.o.Offsets.Query(group, topic.NameBytes(), id); ok {
-		return min(offset, source.Max())
-	}
-	if fromMin || s.o.Offsets.StartsAtFirst(group, topic.NameBytes(), id) {
-		return source.First()
-	}
-
-	// As in Apache RocketMQ, a group that starts at the end still gets all of a young queue, and
-	// the last message of any other.
-	if s.config.Load().InitPopOffsetByCheckMsgInMem && s.startsInMemory(source) {
-		return 0
-	}
-	return max(source.Max()-1, source.First())
 }
 
 // done reports whether the run has enough, or has held the subscription's lock for long enough.

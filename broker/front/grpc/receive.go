@@ -9,6 +9,7 @@ import (
 
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/pop"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -24,6 +25,8 @@ type receiver struct {
 	queueID   int32     // the queue id in the request
 	autoRenew bool
 	isLite    bool // its group consumes lite topics
+
+	hasNamespace bool
 
 	hasSlot bool
 	element linked.Element[*receiver] // in conn.awaitsSlot
@@ -65,6 +68,7 @@ func (c *call) receive(encoded []byte) {
 	r.queueID = decoded.queueID
 	r.autoRenew = decoded.autoRenew
 	r.isSimple = isSimple
+	r.hasNamespace = len(decoded.topic.namespace) > 0
 	c.receiver = r
 	c.stream.Charge(receiveBytes + len(request.AttemptID))
 	// Parsing a new expression can take too much time and memory for an event loop.
@@ -103,7 +107,7 @@ func (c *call) checkReceive(r *receiveRequest) (request pop.Request, err error) 
 		return request, err
 	}
 	request = pop.Request{Group: group, Topic: topic, QueueID: pop.AnyQueue, Count: int(min(r.batchSize, pop.CountMax)),
-		Invisible: r.invisible.asDuration(), AttemptID: string(r.attemptID), GetsDigests: true}
+		Invisible: r.invisible.asDuration(), AttemptID: string(r.attemptID), GetsDigests: true, FromCreation: true}
 	cfg := c.conn.server.Config.Get()
 	r.autoRenew = r.autoRenew && cfg.EnableProxyAutoRenew
 	if r.autoRenew {
@@ -155,6 +159,9 @@ func (r *receiver) applyGroup() error {
 	if topic == nil {
 		return s.noTopic(pb.Code_TOPIC_NOT_FOUND, request.Topic)
 	}
+	if err := r.enterGroup(topic); err != nil {
+		return err
+	}
 	config, err := s.groupConfig(request.Group)
 	if err != nil {
 		return err
@@ -166,6 +173,28 @@ func (r *receiver) applyGroup() error {
 	if bound := wire.LiteParentOf(config); bound != "" {
 		r.isLite = true
 		return checkBinding(request.Group, bound, request.Topic)
+	}
+	return nil
+}
+
+// enterGroup applies to a group what its first receive decides. The client may have sent its
+// settings only to another broker, or before it subscribed to the topic.
+//
+// hot: 0 allocs after the group's first receive.
+func (r *receiver) enterGroup(topic *topics.Topic) error {
+	s := r.call.conn.server
+	group := s.Groups.Find(r.pop.Group)
+	isFIFO := topicType(topic.Config()) == "FIFO"
+	if group == nil && isFIFO {
+		group = s.Groups.LookupOrCreate(r.call.access.Account(), r.pop.Group)
+	}
+	if group == nil {
+		return nil // the pop creates it, once it has passed all checks
+	}
+	s.Groups.NoteSubscription(group, isFIFO)
+	if !s.Groups.AdmitsConsumer(group, r.hasNamespace) {
+		return errorf(pb.Code_FORBIDDEN, "consumers with and without a namespace cannot share group %s, because they would take "+
+			"each other's messages; use another group name", group.Name())
 	}
 	return nil
 }

@@ -174,6 +174,9 @@ func (c *session) applySettings(from *call, settings *pb.Settings) (err error) {
 	if err := s.admitClient(from, &beat); err != nil {
 		return err
 	}
+	if consumer != nil {
+		s.subscribe(from, consumer, settings.GetSubscription())
+	}
 	if consumer != nil && settings.GetClientType() == pb.ClientType_SIMPLE_CONSUMER {
 		var topics []*sessionTopic
 		for _, data := range consumer.SubscriptionDataSet {
@@ -195,6 +198,16 @@ func (c *session) applySettings(from *call, settings *pb.Settings) (err error) {
 		}
 	})
 	return nil
+}
+
+// subscribe completes the settings of a consumer once its group exists, and decides where the group
+// starts in the topics that are new to it.
+func (s *Server) subscribe(from *call, consumer *wire.ConsumerData, sub *pb.Subscription) {
+	if group := s.Groups.Find(consumer.GroupName); group != nil {
+		sub.Fifo = new(group.Config().ConsumeMessageOrderly)
+		// After a failure, the first receive decides.
+		_ = s.Pop.Begin(from.access.Account(), group, consumer.SubscriptionDataSet...)
+	}
 }
 
 // publishing completes a producer's settings and returns its topics.
@@ -242,7 +255,6 @@ func (s *Server) subscription(settings *pb.Settings) (*wire.ConsumerData, error)
 	if err := checkLiteSettings(settings, group); err != nil {
 		return nil, err
 	}
-	sub.Fifo = new(group.ConsumeMessageOrderly)
 	cfg := s.Config.Get()
 	sub.LongPollingTimeout = durationpb.New(duration(cfg.GrpcClientConsumerMaxLongPollingTimeoutMillis))
 	sub.ReceiveBatchSize = new(int32(cfg.GrpcClientConsumerLongPollingBatchSize))

@@ -47,6 +47,10 @@ func (a Admission) Admit(by account.ID, b *Heartbeat) (overShare, rejection *wir
 			continue
 		}
 		admitted = append(admitted, c)
+		isFIFO := slices.ContainsFunc(c.SubscriptionDataSet, func(d wire.SubscriptionData) bool { return a.Topics.IsFIFO(d.Topic) })
+		if len(c.SubscriptionDataSet) > 0 {
+			a.Groups.NoteSubscription(group, isFIFO)
+		}
 		if queues := group.Config().RetryQueueNums; queues > 0 {
 			retryTopics = append(retryTopics, a.retryTopic(&c, queues, b.WithoutSub))
 		}

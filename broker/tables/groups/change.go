@@ -86,8 +86,8 @@ func (t *Table) plan(by account.ID, configs []wire.SubscriptionGroupConfig) (ent
 		// Write an entry even for unchanged settings while automatically created groups are
 		// unlogged. This group may be among them, and a successful update must mean that it is in
 		// the log.
-		if current == nil || !reflect.DeepEqual(*current.Config(), config) || t.hasUnlogged() {
-			entries = append(entries, entryOf(&config, owner))
+		if current == nil || current.Origin().Automatic || !reflect.DeepEqual(*current.Config(), config) || t.hasUnlogged() {
+			entries = append(entries, entryOf(&config, owner, t.originAfterUpdate(config.GroupName)))
 		}
 		if !t.fits(by, added) {
 			full := wire.NewError(wire.ResponseSystemError, "the table of subscription groups is full; delete unused groups")

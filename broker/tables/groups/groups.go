@@ -73,7 +73,7 @@ type Table struct {
 	byName    map[string]*Group
 	version   wire.DataVersion
 	rest      statefile.Extra
-	unlogged  []string   // created by LookupOrCreate since the last batch
+	unlogged  []string   // see logSoonLocked
 	deletions []deletion // the latest, oldest first; see IsDeletedAfter
 }
 
@@ -83,7 +83,8 @@ type Group struct {
 	bytes  []byte // the name
 	light  bool
 	config atomic.Pointer[wire.SubscriptionGroupConfig]
-	owner  atomic.Value    // an account.ID, if the group is in the table
+	owner  atomic.Value // an account.ID, if the group is in the table
+	origin atomic.Pointer[Origin]
 	extra  statefile.Extra // unknown JSON fields from the state file; immutable
 
 	lifetime store.Lifetime
@@ -171,7 +172,8 @@ func Open(o Options) (_ *Table, err error) {
 		t.memory.Add(account.None, forbiddenSize(group, topics))
 	}
 	for name, config := range loaded.configs {
-		t.insert(config, loaded.extras[name], owners.In(loaded.extras[name]))
+		extra := loaded.extras[name]
+		t.insert(config, extra, owners.In(extra)).origin.Store(originIn(extra))
 	}
 	for _, name := range wire.PredefinedGroups() {
 		if t.byName[name] == nil {
@@ -298,11 +300,17 @@ func (t *Table) LookupOrCreate(by account.ID, name string) *Group {
 		return nil
 	}
 	g := t.insert(wire.NewSubscriptionGroupConfig(strings.Clone(name)), nil, by)
+	g.origin.Store(&Origin{Created: t.now(), Automatic: true})
+	t.logSoonLocked(g)
+	t.logger.Info("subscription group auto-created", "group", name)
+	return g
+}
+
+// logSoonLocked adds a group that was created or changed without a record to the next batch.
+func (t *Table) logSoonLocked(g *Group) {
 	t.bumpLocked()
 	t.unlogged = append(t.unlogged, g.name)
 	t.log.FlushSoon()
-	t.logger.Info("subscription group auto-created", "group", name)
-	return g
 }
 
 // Peek returns what LookupOrCreate would, but does not add a new group to the table. It is for
@@ -421,7 +429,7 @@ func (t *Table) encode() []byte {
 	groups, version, forbidden := t.Snapshot()
 	l := fileLayout{DataVersion: &version, ForbiddenTable: forbidden, SubscriptionGroupTable: make(map[string]json.RawMessage, len(groups))}
 	for _, g := range groups {
-		l.SubscriptionGroupTable[g.name] = owners.Encode(g.Config(), g.extra, g.Owner())
+		l.SubscriptionGroupTable[g.name] = encodeGroup(g.Config(), g.extra, g.Owner(), g.Origin())
 	}
 	t.mu.RLock()
 	rest := t.rest

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
@@ -13,15 +14,15 @@ import (
 	"peregrine/wire"
 )
 
-// The key of an entry is the group's name. In statelog.Groups the value is the configuration as
-// JSON, or empty for a deletion. In statelog.Forbidden it is a forbiddenValue.
+// The key of an entry is the group's name. In statelog.Groups the value is the configuration and
+// the Origin as JSON, or empty for a deletion. In statelog.Forbidden it is a forbiddenValue.
 type forbiddenValue struct {
 	Topic string `json:"topic"`
 	Bits  int32  `json:"bits"`
 }
 
-func entryOf(config *wire.SubscriptionGroupConfig, owner account.ID) statelog.Entry {
-	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: owners.Encode(config, nil, owner)}
+func entryOf(config *wire.SubscriptionGroupConfig, owner account.ID, origin Origin) statelog.Entry {
+	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: encodeGroup(config, nil, owner, origin)}
 }
 
 func (t *Table) applyGroups(entries []statelog.Entry, at message.PhyOffset) error {
@@ -38,8 +39,9 @@ func (t *Table) applyGroups(entries []statelog.Entry, at message.PhyOffset) erro
 			return statelog.Invalid(e, err)
 		}
 		config.GroupName = e.Key
+		extra := statefile.Unknown(e.Value, config)
 		t.mu.Lock()
-		t.insert(config, nil, owners.Decode(e.Value))
+		t.insert(config, nil, owners.In(extra)).origin.Store(originIn(extra))
 		t.mu.Unlock()
 	}
 	return nil
@@ -112,7 +114,7 @@ func (t *Table) hasUnlogged() bool {
 	return len(t.unlogged) > 0
 }
 
-// collect implements statelog.Table for the groups that LookupOrCreate has added.
+// collect implements statelog.Table for the groups of logSoonLocked.
 func (t *Table) collect(write func([]statelog.Entry) error) error {
 	t.mu.RLock()
 	// The list stays valid after the unlock, because other goroutines only append to it.
@@ -125,7 +127,7 @@ func (t *Table) collect(write func([]statelog.Entry) error) error {
 	for _, name := range list {
 		// Log the group as it is now, since it may have been changed or deleted after its creation.
 		if g := t.Find(name); g != nil {
-			e := entryOf(g.Config(), g.Owner())
+			e := entryOf(g.Config(), g.Owner(), g.Origin())
 			e.Account = g.Owner()
 			entries = append(entries, e)
 		}

@@ -25,7 +25,7 @@ func (t *Table) Definition(name string) statelog.Definition {
 		return statelog.Definition{}
 	}
 	value := valueOf(*g.Config())
-	isDefault := bytes.Equal(value, valueOf(wire.NewSubscriptionGroupConfig(name)))
+	isDefault := g.Origin().Automatic || bytes.Equal(value, valueOf(wire.NewSubscriptionGroupConfig(name)))
 	isAutomatic := t.AutoCreates(name) || wire.IsPredefinedGroup(name) || strings.HasPrefix(name, systemPrefix)
 	return statelog.Definition{Value: value, Owner: g.Owner(), Implicit: isDefault && isAutomatic, IsDefaultGroup: isDefault}
 }
@@ -65,5 +65,5 @@ func (t *Table) Define(name string, d statelog.Definition) ([]statelog.Entry, er
 	if err := checkStorable(&config); err != nil {
 		return nil, err
 	}
-	return []statelog.Entry{entryOf(&config, d.Owner)}, nil
+	return []statelog.Entry{entryOf(&config, d.Owner, t.originAfterUpdate(name))}, nil
 }

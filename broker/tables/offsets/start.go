@@ -44,7 +44,13 @@ func (t *Positions) StartsAtFirst(group, topic []byte, id message.QueueID) bool 
 // StartsAtFirst stays false for it. It changes no offset. If the table is full or on a slave,
 // nothing is recorded and the group gets those messages too.
 func (t *Table) LeaveUndecided(by account.ID, group, topic Named, id message.QueueID) {
+	t.Begin(by, group, topic, id, undecided)
+}
+
+// Begin stores the first entry of a group for a queue. It does nothing if there is an entry, if the
+// table is full, or on a slave.
+func (t *Table) Begin(by account.ID, group, topic Named, id message.QueueID, offset message.QueueOffset) {
 	if t.log.Leads() {
-		t.add(by, string(group.NameBytes()), string(topic.NameBytes()), id, undecided, ifAbsent, group, topic)
+		t.add(by, string(group.NameBytes()), string(topic.NameBytes()), id, offset, ifAbsent, group, topic)
 	}
 }

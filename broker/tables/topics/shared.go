@@ -100,6 +100,17 @@ func (t *Table) inherit(config *wire.TopicConfig) error {
 	return nil
 }
 
+// IsFIFO reports whether a topic has the type FIFO, here or on other brokers of the catalog.
+func (t *Table) IsFIFO(name string) bool {
+	config := wire.TopicConfig{TopicName: name}
+	if topic := t.Find(name); topic != nil {
+		config = *topic.Config()
+	} else {
+		_ = t.inherit(&config) // a topic of another kind of storage still has its type
+	}
+	return config.Attributes["message.type"] == "FIFO"
+}
+
 // alterAttributes replaces the signed changes in config by their result. current is nil for a new
 // topic.
 func (t *Table) alterAttributes(config, current *wire.TopicConfig) (err error) {

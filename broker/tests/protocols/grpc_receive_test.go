@@ -307,6 +307,7 @@ func TestGRPCWarnsOnceOfAnUnorderedGroupOnAFIFOTopic(t *testing.T) {
 	b := Start(t, WithGRPC(), WithOptions(broker.Options{Logger: log.Logger()}))
 	b.AddTopic("T", "FIFO", 1)
 	b.UpdateGroup(`{"groupName":"Orderly","consumeMessageOrderly":true}`)
+	b.UpdateGroup(`{"groupName":"G"}`)
 	c := b.DialGRPC("c")
 	for _, group := range []string{"Orderly", "G", "G"} {
 		c.Send(NewMessage("T", "m", InGroup("g")))
