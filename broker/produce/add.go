@@ -305,6 +305,8 @@ func (b *Batch) accept() {
 	records := b.messages[send.first:]
 	for i := range records {
 		records[i].Lifetime = send.topic.Lifetime()
+		// Consumers send to a retry topic, and orderly consumers make their dead letters that way.
+		records[i].Drains = send.retry
 	}
 
 	// Look the queue up only now. That creates it, and a queue stays in memory once it is created,

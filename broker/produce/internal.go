@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -73,6 +74,9 @@ func (s *Service) address(m *store.Message) {
 	// The message was accepted when it was sent, perhaps under a larger maxMessageSize, so the
 	// current limit must not reject this record.
 	m.Accepted = true
+	// Apart from a producer's recall, these records carry messages forward that are stored already.
+	// If a full disk rejected them, the group that holds the log could never pass it.
+	m.Drains = m.Purpose != account.Sent
 }
 
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.

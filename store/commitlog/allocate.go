@@ -31,8 +31,10 @@ type allocator struct {
 
 	origin message.PhyOffset // the write offset at start-up
 	needed atomic.Int64      // the furthest log offset that an append has waited for, even in vain
-	urgent atomic.Int64      // the same for the last record with Message.Urgent
-	// pastLimit is how much has been allocated for such records since the disk limit was reached.
+	// draining and urgent are the same for the last record that had at least this priority.
+	draining, urgent atomic.Int64
+	// pastLimit is how much has been allocated for urgent records since both disk limits were
+	// reached.
 	pastLimit int64
 
 	mu      sync.Mutex    // guards changed; leaf
@@ -253,14 +255,18 @@ func (a *allocator) extend(end, want message.PhyOffset) error {
 	// Check the disk limit of the emptiest directory. So with several log directories, a file that
 	// was begun is completed even if its own disk is past the limit, as long as another directory
 	// can take the next file.
-	room, err := l.set.Current().Reject.Check(l.fsys, l.set.EmptiestLogDir(l.fsys), least-have)
-	switch {
-	case err == nil:
-		a.pastLimit = 0
-	case int64(end) >= a.urgent.Load() || a.pastLimit >= urgentBytesMax:
-		return err
-	default:
+	limit, dir := l.set.Current().Reject, l.set.EmptiestLogDir(l.fsys)
+	room, err := limit.Check(l.fsys, dir, least-have)
+	if err != nil && int64(end) < a.draining.Load() {
 		room = 0
+		if _, beyond := limit.ForDraining().Check(l.fsys, dir, least-have); beyond == nil {
+			err = nil
+		}
+	}
+	if err == nil {
+		a.pastLimit = 0
+	} else if int64(end) >= a.urgent.Load() || a.pastLimit >= urgentBytesMax {
+		return err
 	}
 	overLimit := err != nil
 	f := l.files.Load().at(end)

@@ -28,8 +28,12 @@ type Message struct {
 	Joined bool
 	// Accepted exempts a copy of a stored message from maxMessageSize, which may have been lowered.
 	Accepted bool
-	// Urgent lets a small record of the broker's own pass the disk limit for sends, so that a full
-	// broker can still be administered and drained. Such records share urgentBytesMax.
+	// Drains marks a record without which consumers could not work off a full disk, such as a
+	// retry, a due message or a commit. It may pass the disk limit for sends, up to
+	// base.DiskLimit.ForDraining.
+	Drains bool
+	// Urgent lets a small record of the broker's own pass that second limit too, so that a full
+	// broker can still be administered. Such records share urgentBytesMax.
 	Urgent bool
 	// Settles marks the record of a send-back, an ack or a commit. The broker does not refuse it
 	// because dispatch or the flusher lags. Append ignores it.
@@ -61,6 +65,25 @@ const innerBaseValue = "0000000000000000000\x02"
 // Offsets returns the number of messages in m.
 func (m *Message) Offsets() int64 { return max(1, int64(m.Count)) }
 
+// priority says how far a record may pass the disk limit for sends.
+type priority uint8
+
+const (
+	ordinary priority = iota
+	draining          // see Message.Drains
+	urgent            // see Message.Urgent
+)
+
+func (m *Message) priority() priority {
+	switch {
+	case m.Urgent:
+		return urgent
+	case m.Drains:
+		return draining
+	}
+	return ordinary
+}
+
 // Append writes a batch to the log under one acquisition of the append lock and returns the new end
 // of the log. Each run succeeds or fails independently, and failures consume no offsets. The
 // records are not durable until Sync and not visible to consumers until they are dispatched. Append
@@ -90,7 +113,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 			failRun(run, base.ErrRole)
 			continue
 		}
-		if err := l.reserve(run[0].runBytes, run[0].Urgent); err != nil {
+		if err := l.reserve(run[0].runBytes, run[0].priority()); err != nil {
 			failRun(run, err)
 			continue
 		}
@@ -251,8 +274,8 @@ func failRun(run []Message, err error) {
 }
 
 // reserve is reserveFile for records that are yet to be encoded.
-func (l *CommitLog) reserve(n int64, urgent bool) error {
-	if err := l.reserveFile(n, urgent); err != nil || !l.set.Pwrite {
+func (l *CommitLog) reserve(n int64, rank priority) error {
+	if err := l.reserveFile(n, rank); err != nil || !l.set.Pwrite {
 		return err
 	}
 	return l.reserveScratch(n)
@@ -261,9 +284,9 @@ func (l *CommitLog) reserve(n int64, urgent bool) error {
 // reserveFile ensures that n bytes and an end-of-file mark fit into allocated space at pos, rolling
 // to the next file if necessary. The caller holds mu, which is released while waiting for the
 // allocator.
-func (l *CommitLog) reserveFile(n int64, urgent bool) error {
+func (l *CommitLog) reserveFile(n int64, rank priority) error {
 	for {
-		if p := l.gate.Load(); p != nil && !(urgent && l.isDiskLimit(*p)) {
+		if p := l.gate.Load(); p != nil && (rank == ordinary || !l.isDiskLimit(*p)) {
 			return *p
 		}
 		if l.cur != nil {
@@ -272,13 +295,13 @@ func (l *CommitLog) reserveFile(n int64, urgent bool) error {
 				if at+n+message.BlankBytes <= l.cur.allocated.Load() {
 					return nil
 				}
-				if err := l.awaitSpace(n, urgent); err != nil {
+				if err := l.awaitSpace(n, rank); err != nil {
 					return err
 				}
 				continue
 			}
 		}
-		if err := l.roll(n, urgent); err != nil {
+		if err := l.roll(n, rank); err != nil {
 			return err
 		}
 	}
@@ -300,11 +323,11 @@ func (l *CommitLog) hasSpace(n int64) bool {
 
 // awaitSpace releases mu and waits for the allocator. Other appends may run meanwhile, so the
 // caller must recheck its state.
-func (l *CommitLog) awaitSpace(n int64, urgent bool) error {
+func (l *CommitLog) awaitSpace(n int64, rank priority) error {
 	if err := l.flushScratch(); err != nil {
 		return err
 	}
-	if err := l.noSpaceCause(); err != nil && !urgent {
+	if err := l.noSpaceCause(); err != nil && rank == ordinary {
 		return err
 	}
 	progress := l.alloc.progressed()
@@ -319,7 +342,10 @@ func (l *CommitLog) awaitSpace(n int64, urgent bool) error {
 	}
 	needed := int64(from) + n + message.BlankBytes
 	l.alloc.needed.Store(max(l.alloc.needed.Load(), needed))
-	if urgent {
+	if rank >= draining {
+		l.alloc.draining.Store(needed)
+	}
+	if rank == urgent {
 		l.alloc.urgent.Store(needed)
 	}
 	l.publish()
@@ -330,9 +356,9 @@ func (l *CommitLog) awaitSpace(n int64, urgent bool) error {
 	l.mu.Lock()
 	l.awaitingSpace.End()
 	l.appending.Begin()
-	if err == nil && urgent && !l.hasSpace(n) {
-		// An urgent record waits for only one attempt of the allocator. If there is still no space,
-		// fail with the allocator's error instead of waiting again.
+	if err == nil && rank != ordinary && !l.hasSpace(n) {
+		// A record that may pass the disk limit waits for only one attempt of the allocator. If
+		// there is still no space, fail with the allocator's error instead of waiting again.
 		return l.noSpaceCause()
 	}
 	return err
@@ -340,13 +366,13 @@ func (l *CommitLog) awaitSpace(n int64, urgent bool) error {
 
 // roll ends the current file and moves to the next, or waits if that cannot take n bytes yet. The
 // caller holds mu.
-func (l *CommitLog) roll(n int64, urgent bool) error {
+func (l *CommitLog) roll(n int64, rank priority) error {
 	nextStart := l.pos
 	if l.cur != nil {
 		nextStart = l.cur.end()
 	}
 	if !l.hasSpace(n) {
-		return l.awaitSpace(n, urgent)
+		return l.awaitSpace(n, rank)
 	}
 	next := l.files.Load().at(nextStart)
 	v := next.view.Load()

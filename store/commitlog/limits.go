@@ -65,5 +65,5 @@ const (
 	RecordFirstBytes = 4 << 10
 )
 
-// urgentBytesMax bounds the space that records with Message.Urgent take beyond the disk limit.
+// urgentBytesMax bounds the space that records with Message.Urgent take beyond the disk limits.
 const urgentBytesMax = 16 << 20

@@ -168,7 +168,9 @@ func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
 	if s.endsFile {
 		records -= message.BlankBytes
 	}
-	if err := l.reserveFile(records, false); err != nil {
+	// The master writes past its disk limit while its consumers drain it. A slave with a disk of
+	// the same size must be able to follow, or it would never learn of their progress.
+	if err := l.reserveFile(records, draining); err != nil {
 		return err
 	}
 	if l.set.Pwrite {

@@ -87,7 +87,7 @@ var topicName = []byte(Topic)
 func (c CommitLog) Append(body []byte, urgency Urgency) (Record, error) {
 	batch := []store.Message{{
 		Record: message.Record{Topic: topicName, Body: body, BodyCRC: message.BodyCRC(body), BornHost: c.Host, StoreHost: c.Host},
-		Queue:  c.Store.Queue(Topic, 0).Sequence(), Accepted: true, Urgent: urgency != Periodic,
+		Queue:  c.Store.Queue(Topic, 0).Sequence(), Accepted: true, Drains: true, Urgent: urgency != Periodic,
 	}}
 	if urgency == Synced {
 		batch[0].Flag = message.FlagSynced

@@ -28,6 +28,13 @@ func (d DiskLimit) Room(u sysio.Usage) int64 {
 
 const unlimited = 1 << 60
 
+// ForDraining returns the limit for the records that consumers need in order to work off a full
+// disk, given that d is the limit for sends. It leaves a fifth of the remaining space for the
+// queues, the state files and an administrator's changes.
+func (d DiskLimit) ForDraining() DiskLimit {
+	return DiskLimit{Percent: d.Percent + (100-d.Percent)*4/5, FloorBytes: d.FloorBytes / 5}
+}
+
 // Exceeded describes a partition on which n more bytes do not fit within the limit.
 func (d DiskLimit) Exceeded(path string, u sysio.Usage, n int64) *DiskFullError {
 	return &DiskFullError{Path: path, UsedPct: u.UsedPercent(), Threshold: d.Percent, Free: u.Usable, Needed: u.Usable - d.Room(u) + n}
