@@ -20,7 +20,7 @@ import (
 const DefaultTopic = "PeregrineBench"
 
 // defaultGroup is the default group. The generator deletes only groups with this prefix.
-const defaultGroup = "peregrine_bench"
+const defaultGroup = wire.BenchGroup
 
 func isBenchTopic(topic string) bool { return strings.HasPrefix(topic, DefaultTopic) }
 

@@ -132,6 +132,7 @@ func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
 					maps.DeleteFunc(acknowledged, func(_ message.PhyOffset, topic string) bool { return topic == r.topic })
 				}
 			}
+			b.ReviewActivity()
 			b.Persist() // offsets are saved periodically
 			records, tables, killed := storedRecords(b), storedTables(b), disk.Kill()
 			for at := range acknowledged {

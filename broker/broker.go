@@ -142,6 +142,8 @@ func New(o Options) (_ *Broker, err error) {
 	}
 	b.monitor = b.newMonitor()
 	b.store.OnTrim(b.losses.trimmed)
+	b.store.RetainUnconsumed(b.monitor.Unconsumed)
+	b.store.BeforeDeletion(b.redelivery.KeepDeadLetters)
 	b.unwatch = b.live.Watch(b.configure)
 	return b, nil
 }
@@ -200,6 +202,9 @@ func (b *Broker) stop(drain time.Duration, keepPorts bool) (clean bool) {
 	// First the writers stop: clients, then the broker's own services.
 	stuck := b.stopFrontEnds(drain, keepPorts)
 	b.idempotence.Stop()
+	if b.role.started {
+		b.reviewActivity() // the latest commits count too
+	}
 	b.role.stopServices()
 	if b.live.Get().TimerHandOver && b.role.inOffice() && b.server != nil {
 		took := b.handOverTimers()
@@ -276,6 +281,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 	defer persist.Stop()
 	// Save the state files once at the start. From then on, a missing file means that it was lost,
 	// and not that it was never written.
+	b.reviewActivity()
 	b.persist()
 	for {
 		select {
@@ -296,6 +302,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 			b.quotas.Prune()
 			b.lite.Prune()
 			b.tryLite()
+			b.reviewActivity()
 		case <-persist.C:
 			if b.role.IsMaster() {
 				b.finishDeletions(ctx)

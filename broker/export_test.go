@@ -111,6 +111,7 @@ func (b *Broker) Parts() Parts {
 }
 
 func (b *Broker) Persist()                   { b.persist() }
+func (b *Broker) ReviewActivity()            { b.reviewActivity() }
 func (b *Broker) ConfigDir() string          { return b.configDir() }
 func (b *Broker) HasTopic(name string) bool  { return b.hasTopic(name) }
 func (b *Broker) StopSlave()                 { b.role.stopSlave() }

@@ -15,11 +15,6 @@ func (k kinds) SetKind(topic string, kind topics.Kind) {
 }
 
 func (k kinds) SetReserveTime(topic string, keep time.Duration) {
-	local := k.live.Get().FileReservedTime
-	if k.cfg.Tier == "" && keep.Hours() > float64(local) && keep != k.store.ReserveTime(topic, 0) {
-		k.logger.Warn("reserve.time cannot be kept without a tier", "topic", topic, "hours", keep.Hours(), "fileReservedTime", local,
-			"hint", "set peregrine.tier to a directory or a bucket, or raise fileReservedTime")
-	}
 	k.store.SetReserveTime(topic, keep)
 }
 

@@ -64,7 +64,7 @@ func TestLagFollowsTheNumberOfQueues(t *testing.T) {
 
 func TestLagOmitsDeletedMessages(t *testing.T) {
 	t.Parallel()
-	b := Start(t, OnDiskAt(faultfs.New(), "/s"), With(Expiring...))
+	b := Start(t, OnDiskAt(faultfs.New(), "/s"), With(Expiring...), With("cleanFileForciblyEnable=true"))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	c.CreateTopic("T", 1)
 	b.Parts().Groups.LookupOrCreate(account.None, "g")

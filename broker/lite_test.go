@@ -304,7 +304,7 @@ func TestFollowersOfAFailedMessageAreNoDeadLetters(t *testing.T) {
 
 func TestLiteLossesAreCountedAndARestoreSkipsNothing(t *testing.T) {
 	t.Parallel()
-	settings := tierSettings("/tier")
+	settings := append(tierSettings("/tier"), "cleanFileForciblyEnable=true")
 	tier := newLimitedTier()
 	b := Start(t, WithObjects(tier), With(settings...))
 	admin := b.Connect()

@@ -27,7 +27,8 @@ func expectStart(c *Client, group string, id int32, want int64) {
 func TestOldGroupReadsANewQueueFromItsStart(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	settings := []string{"mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "fileReservedTime=0", "deleteCommitLogFilesInterval=1"}
+	settings := []string{"mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "fileReservedTime=0", "deleteCommitLogFilesInterval=1",
+		"cleanFileForciblyEnable=true"}
 	b := Start(t, OnDisk(disk), With(settings...))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	commit := func(group string) {

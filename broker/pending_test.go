@@ -101,7 +101,7 @@ func TestAgeTakesNoPendingMessage(t *testing.T) {
 func TestForcedLossOfPendingMessagesIsCounted(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), With(pendingSettings...))
+	b := Start(t, OnDisk(disk), With(pendingSettings...), With("cleanFileForciblyEnable=true"))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	sendPending(c)
 	c.FillLog(b)
@@ -466,7 +466,7 @@ func TestASlaveKeepsPoppedMessagesForAFailover(t *testing.T) {
 
 func TestPoppedMessageThatASlaveHadToDeleteIsALossOnceItIsElected(t *testing.T) {
 	t.Parallel()
-	a, b := Start(t, AsGRPCReplica(), With(pendingSettings...)).Pair()
+	a, b := Start(t, AsGRPCReplica(), With(pendingSettings...), With("cleanFileForciblyEnable=true")).Pair()
 	a.Admin.Put("T", "k=x")
 	popped := a.Admin.ExpectPop(PopHeader("p", "T", 600_000), "x")
 	a.Admin.FillLog(a)

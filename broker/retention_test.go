@@ -14,11 +14,12 @@ import (
 	"peregrine/wire"
 )
 
-// Forced cleaning deletes unconsumed messages. The group gets PULL_OFFSET_MOVED once and continues
-// at the new minimum, and the loss is logged and counted.
+// With cleanFileForciblyEnable=true, a full disk deletes unconsumed messages. The group gets
+// PULL_OFFSET_MOVED once and continues at the new minimum, and the loss is logged and counted.
 func TestGroupLosesMessagesToForcedCleaning(t *testing.T) {
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "cleanResourceInterval=100", "deleteCommitLogFilesInterval=0"))
+	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "cleanResourceInterval=100", "deleteCommitLogFilesInterval=0",
+		"cleanFileForciblyEnable=true"))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	const count = 60
 	for i := range count {

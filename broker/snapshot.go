@@ -133,6 +133,7 @@ func (r *role) askMaster(ctx context.Context, m *upstream.Master) (upstream.Info
 	asked := message.SteadyNow()
 	info, err := m.Info(ctx)
 	took := message.SteadyNow() - asked
+	st.SetOwedOnMaster(info.OwedFrom)
 	switch {
 	case err != nil || took > clockRoundTripMax:
 	case info.Time == 0: // Apache RocketMQ, or peregrine 0.1.0

@@ -161,6 +161,24 @@ func (q topicQueues) DeleteTopicBefore(topic string, at message.PhyOffset) error
 	return q.Store.DeleteTopicBefore(topic, at)
 }
 
+// reviewActivity notes which groups are active, and so are owed the messages of their topics.
+func (b *Broker) reviewActivity() {
+	if !b.state.Leads() {
+		// A slave has the master's word in the log, and must not count its own few clients.
+		b.offsets.ReviewActivity(func(string, string) bool { return false })
+		return
+	}
+	// A lite group has its offsets in lite topics. Give it an empty place in their parent, which
+	// carries its time of activity for the lite topics that it has not read yet.
+	all, _, _ := b.groups.Snapshot()
+	for _, g := range all {
+		if parent := b.topics.Find(g.LiteParent()); parent != nil {
+			b.offsets.LeaveUndecided(g.Owner(), g, parent, 0)
+		}
+	}
+	b.offsets.ReviewActivity(b.monitor.HasMember)
+}
+
 // absentGroupsDivisor gives the part of the ledger of state above which statistics and pull
 // positions are kept only for groups with members.
 const absentGroupsDivisor = 16

@@ -263,7 +263,8 @@ func TestDLedgerFilesExpire(t *testing.T) {
 		os.WriteFile(data+"/00000000000000196608", make([]byte, 65536), 0o644)); err != nil {
 		t.Fatal(err)
 	}
-	b := Start(t, InDir(dir), With(settings[1:]...), With("fileReservedTime=0", "storePathDLedgerCommitLog="+data))
+	b := Start(t, InDir(dir), With(settings[1:]...), With("fileReservedTime=0", "storePathDLedgerCommitLog="+data,
+		"cleanFileForciblyEnable=true"))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	c.Drain("KRaft", 1, 0, 123)
 	for range 3 {
@@ -297,7 +298,7 @@ func TestDLedgerLogIsRestoredFromTheTier(t *testing.T) {
 	c = Dial(t, b.Addr, wire.EncodingJSON)
 	testutil.Eventually(t, "the light queue", func() bool { return len(Records(t, c.Pull(PullHeader("%LMQ%a", 0, 0, "*")).Body)) == 1 })
 	got := c.Drain("KRaft", 0, 0, 121)
-	if report := b.Store.Recovery(); !slices.Equal(got, want) || report.CorruptCount > 0 || report.Checked != 244 {
+	if report := b.Store.Recovery(); !slices.Equal(got, want) || report.CorruptCount > 0 || report.Checked != 245 {
 		t.Errorf("%d messages after %+v", len(got), report)
 	}
 }

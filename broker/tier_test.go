@@ -524,9 +524,8 @@ func TestReserveTimeWithoutATier(t *testing.T) {
 		c := Dial(t, b.Addr, wire.EncodingJSON)
 		c.CreateWith("Short", "+reserve.time=1")
 		c.CreateWith("Long", "+reserve.time=100")
-		if n := b.Log.Count("cannot be kept without a tier"); n != 1 || b.Store.ReserveTime("Short", 0) != time.Hour {
-			t.Errorf("%d warnings, and Short is kept for %v", n, b.Store.ReserveTime("Short", 0))
-		}
+		testutil.Equal(t, "topics that health reports", b.Store.UnkeptReserveTimes(), []string{"Long"})
+		testutil.Equal(t, "time of Short", b.Store.ReserveTime("Short", 0), time.Hour)
 		c.Put("Short", "k=a k=b")
 		b.Settle()
 		b.Parts().Offsets.Commit(account.None, []byte("g"), []byte("Short"), 0, 1)

@@ -2,6 +2,7 @@ package node
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/diagnosis"
 	"peregrine/perf"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -57,6 +59,7 @@ func (n *Node) writeByTopicAndGroup(page *perf.Page) {
 	c.writeClients()
 	c.writeCalls()
 	c.writeGroups()
+	c.writeHolds()
 	c.writeDiagnoses()
 	c.writeTier()
 	c.writeQuotas()
@@ -402,6 +405,18 @@ func (c *scrape) writeGroups() {
 			}
 		}
 	}), "peregrine_group_rebalances_total", "changes of a group's members or topics since it came online", itself)
+}
+
+func (c *scrape) writeHolds() {
+	holds := collect(c, func(add func(store.Hold, string, ...string)) {
+		for _, h := range c.broker.Stats().Retention.Holds {
+			add(h, "", "group", h.Group, "kind", h.Kind.String())
+		}
+	})
+	write(c, holds, "peregrine_retention_held_bytes", "bytes of the log that are kept for a group's backlog or for pending messages",
+		func(h store.Hold) int64 { return h.Bytes })
+	write(c, holds, "peregrine_retention_sends_stop_seconds", "time until that hold fills the disk at its present rate, if it does",
+		func(h store.Hold) int64 { return int64(math.Floor(h.StopsSendsIn.Seconds())) })
 }
 
 func (c *scrape) writeDiagnoses() {

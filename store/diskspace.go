@@ -115,11 +115,13 @@ func (s *Store) checkDisk() {
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
 	s.noteRoom(allocated, &worst)
-	if forced := worst.forceRoom < 0; forced != s.diskForced {
-		s.diskForced = forced
-		if forced && s.cleaner.began.Load() {
-			s.cleaner.requestPass()
-		}
+	// Retention waits a minute after a start. End that wait once half of the space between the two
+	// limits is used, or a restart on a small disk would make the broker reject sends.
+	if worst.rejectRoom+worst.forceRoom < 0 && s.isRecovered.Load() && s.cleaner.set().ForcedUnlessOwed {
+		s.cleaner.began.Store(true)
+	}
+	if worst.forceRoom < 0 && s.cleaner.began.Load() {
+		s.cleaner.requestPass()
 	}
 	switch limit := s.set.Current().Reject; {
 	case worst.full, s.diskFull && worst.short != nil && limit == s.exceeded:
@@ -140,7 +142,7 @@ func (s *Store) checkDisk() {
 // Room follows the appends between ticks.
 func (s *Store) noteRoom(allocated int64, disk *diskUse) {
 	s.roomEnd.Store(allocated + disk.rejectRoom)
-	if s.set.Current().Retention.Forced {
+	if set := s.cleaner.set(); set.Forced || (set.ForcedUnlessOwed && !s.cleaner.isHeld.Load()) {
 		s.diskBytes.Store(0)
 		return
 	}
@@ -149,7 +151,7 @@ func (s *Store) noteRoom(allocated int64, disk *diskUse) {
 
 // Room returns the bytes that the log may grow by until sends are rejected, and the size of its
 // partition. room may be negative. total is 0 if neither is known, or if the room has no end
-// because cleanFileForciblyEnable deletes old files first.
+// because the disk limit deletes old files first.
 //
 // hot: atomic loads only.
 func (s *Store) Room() (room, total int64) {
@@ -171,7 +173,7 @@ func (s *Store) warnAboutDisk() {
 	if s.set.Retention.Forced && disk.forceRoom < min(total/20, forceFloorBytes/4) {
 		s.logger.Warn("disk nearly full; unexpired messages will be deleted", "path", disk.path, "usedPercent", disk.pct,
 			"afterBytes", max(disk.forceRoom, 0),
-			"hint", "free some space, raise diskSpaceCleanForciblyRatio or set cleanFileForciblyEnable=false")
+			"hint", "free some space, raise diskSpaceCleanForciblyRatio or remove cleanFileForciblyEnable=true")
 	}
 	if s.set.SegmentBytes > total/3 {
 		s.logger.Warn("commitlog files are too large for this disk; retention cannot delete the newest", "diskBytes", total,

@@ -68,12 +68,18 @@ func TestDiskLimits(t *testing.T) {
 			fsys.SetCapacity(c.diskGB*1e9, c.diskGB*1e7*c.percent)
 			var lines testutil.Log
 			s = openLogged(t, fsys, set, &lines)
-			defer closeTest(t, s, true)
 			s.cleaner.pass()
 			warned := lines.Count("unexpired messages will be deleted") > 0
-			if err := s.AppendError(); (err != nil) != c.rejects || (s.MinPhy() > 0) != c.deletes || warned != c.deletes {
+			if err := s.AppendError(); (err != nil) != c.rejects || (s.MinPhy() > 0) != c.deletes || warned {
 				t.Errorf("appends: %v; the log starts at %d\n%s", err, s.MinPhy(), &lines)
 			}
+
+			// Only a broker that may delete unconsumed messages warns at its start.
+			closeTest(t, s, true)
+			set.Retention.Forced = true
+			s = openLogged(t, fsys, set, &lines)
+			defer closeTest(t, s, true)
+			testutil.Equal(t, "warned", lines.Count("unexpired messages will be deleted") > 0, c.deletes)
 			s.Configure(loadConfig(t, "diskSpaceWarningLevelRatio=100"))
 			s.tick()
 			noError(t, s.AppendError())

@@ -25,6 +25,7 @@ func openTest(t testing.TB, fsys sysio.FS, set base.Settings) *Store {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.DispatchedTo(s.Confirmed)
 	return s
 }
 
@@ -35,6 +36,7 @@ func openLogged(t testing.TB, fsys sysio.FS, set base.Settings, lines io.Writer)
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.DispatchedTo(s.Confirmed)
 	return s
 }
 

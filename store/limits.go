@@ -20,6 +20,13 @@ const (
 	// the popped messages. A master does that within poppedHoldMax and a day. The copies never come
 	// if the master has given the messages up, is Apache RocketMQ, or is gone.
 	copiesWaitMax = 7 * 24 * time.Hour
+	// holdsMax bounds the holds that are reported, and growthWindow is the time over which their
+	// growth is averaged.
+	holdsMax     = 100
+	growthWindow = time.Minute
+	// surveyRestFactor is how many times its own duration passes between two surveys that only
+	// refresh the holds. With a million lite topics a survey can take seconds.
+	surveyRestFactor = 20
 	// A deleted file is freed in steps of shrinkStepBytes, shrinkPause apart: 0.2 s for 1 GiB.
 	shrinkStepBytes = 64 << 20
 	shrinkPause     = 10 * time.Millisecond

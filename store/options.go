@@ -197,7 +197,9 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 		Interval: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
 		Batch: c.DeleteFileBatchMax, FilePause: millis(c.DeleteCommitLogFilesInterval),
 		QueuePause: millis(c.DeleteConsumeQueueFilesInterval),
-		Forced:     c.CleanFileForciblyEnable, UsedPct: c.DiskMaxUsedSpaceRatio,
+		UsedPct:    c.DiskMaxUsedSpaceRatio,
+		Forced:     c.CleanFileForciblyEnable == "true", ForcedUnlessOwed: c.CleanFileForciblyEnable == "auto",
+		HidesGroups: c.IsolatesTenants(),
 	}
 	return a, err
 }

@@ -36,7 +36,7 @@ func parseHours(text string) (hours [24]bool, err error) {
 }
 
 // cleaner implements retention on its own goroutine. It deletes expired log files and, on a nearly
-// full disk, the oldest ones.
+// full disk, the oldest ones. verdictOn says when a file with owed messages stays.
 //
 // Deletion has three steps so that readers never see a partial file: the file leaves the file
 // table, it is unlinked, and once it is unmapped its blocks are freed. The queues and the index are
@@ -58,21 +58,29 @@ type cleaner struct {
 	counts  retentionCounts
 	// See Store.OnTrim.
 	onTrim atomic.Pointer[func(message.PhyOffset, []Trim)]
-	// See Store.DispatchedTo. If nil, every record counts as dispatched.
+	// See Store.DispatchedTo. It is nil until the broker has registered its services.
 	lowWater atomic.Pointer[func() message.PhyOffset]
 	// See Store.RetainFrom.
 	retainFrom hooks[func() message.PhyOffset]
 	// asking is held while the functions of retainFrom are called. passMu is not used for that,
 	// because a snapshot would then have to wait for a whole pass.
 	asking loop.Mutex
-	// See Store.RetainBacklogs.
-	backlogs hooks[iter.Seq[Backlog]]
+	// See Store.RetainBacklogs, Store.RetainUnconsumed and Store.BeforeDeletion.
+	backlogs, unconsumed hooks[iter.Seq[Backlog]]
+	rescues              hooks[func(start, end message.PhyOffset, mayWait bool) error]
+
+	owed         atomic.Pointer[owed] // of the last survey; never nil
+	owedOnMaster atomic.Int64         // see Store.SetOwedOnMaster
+	// isHeld says that the last pass wanted to delete a file, and has kept it for owed messages.
+	// The next passes try again at any hour, so that a seek or a deletion frees the space soon.
+	isHeld atomic.Bool
 
 	passMu          loop.Mutex // serializes passes and guards the fields below
 	pendingDeletion []*commitlog.DeletedFile
 	trimmed         message.PhyOffset // log start at the last successful trim
 	stuckAt         message.PhyOffset // end of the last file that warnIfStuck has named
 	keptAt          message.PhyOffset // likewise for noteKept
+	surveyTook      time.Duration     // by the last call of surveyOwed
 	leftovers       bool              // queue or index files may still need deleting
 	removeFailed    bool              // suppresses repeated log lines
 	syncFailed      bool              // likewise, for queue syncs
@@ -123,6 +131,9 @@ func (c *cleaner) onInterval() {
 		c.began.Store(true)
 	}
 	if !c.began.Load() {
+		c.passMu.Lock()
+		defer c.passMu.Unlock()
+		c.refreshOwed()
 		return
 	}
 	c.pass()
@@ -137,8 +148,9 @@ func (c *cleaner) pass() {
 	defer c.passMu.Unlock()
 	c.counts.passes.Add(1)
 	c.freeUnmapped()
+	c.refreshOwed()
 	now := time.UnixMilli(int64(c.s.log.Now()))
-	due := c.set().Hours[now.Hour()] || c.s.shortOfSpace.Load()
+	due := c.set().Hours[now.Hour()] || c.s.shortOfSpace.Load() || c.isHeld.Load()
 	if c.manual.Load() > 0 {
 		c.manual.Add(-1)
 		due = true
@@ -150,9 +162,39 @@ func (c *cleaner) pass() {
 	c.trim()
 }
 
+// refreshOwed calls surveyOwed, unless that would take too much of the broker's time.
+func (c *cleaner) refreshOwed() {
+	if time.Since(c.owed.Load().at) >= c.surveyTook*surveyRestFactor-tickInterval {
+		c.surveyOwed()
+	}
+}
+
+// verdict is what retention may do with the oldest log file.
+type verdict struct {
+	mayGo bool // if nothing in it is owed
+	// isUrgent means that the disk limit needs the file's space.
+	isUrgent bool
+	// These say which owed messages do not keep the file. They are then listed as a loss.
+	losesUnconsumed, losesPending bool
+}
+
+// verdictOn is the rule of retention. overdue is the time since the oldest file has expired. By
+// default an unexpired file never takes an owed message with it, and sends are rejected instead. An
+// expired file takes unconsumed messages only above diskMaxUsedSpaceRatio, and pending messages
+// only above diskSpaceCleanForciblyRatio.
+func (c *cleaner) verdictOn(overdue time.Duration) (v verdict) {
+	set, disk := c.set(), c.disk()
+	isExpired := overdue >= 0
+	v.isUrgent = disk.forceRoom < 0 && (set.Forced || set.ForcedUnlessOwed)
+	v.mayGo = isExpired || v.isUrgent
+	v.losesUnconsumed = set.Forced || (isExpired && (disk.pct > set.UsedPct || disk.forceRoom < 0))
+	v.losesPending = v.isUrgent && (set.Forced || isExpired)
+	return v
+}
+
 // deleteExpired deletes up to Batch files, oldest first: those last modified more than Keep ago,
 // and newer ones while usage exceeds diskSpaceCleanForciblyRatio. The newest file with records is
-// always kept, and so is one that a service needs; see needs.go.
+// always kept, and so is one that a service or a consumer group needs; see needs.go.
 //
 // There are two differences from Apache RocketMQ. Usage is rechecked before each unexpired file, so
 // no more is deleted than necessary. And a file is kept until the units of all its records are
@@ -160,6 +202,8 @@ func (c *cleaner) pass() {
 func (c *cleaner) deleteExpired(now time.Time) {
 	l := c.s.log
 	deleted, forced := 0, 0
+	isHeld := false
+	defer func() { c.isHeld.Store(isHeld) }()
 	durableEnd := message.PhyOffset(-1) // computed on first use
 	for deleted < c.set().Batch {
 		f := l.OldestDeletable()
@@ -174,14 +218,20 @@ func (c *cleaner) deleteExpired(now time.Time) {
 			break
 		}
 		overdue := c.age(info.ModTime, now) - c.set().Keep
-		young := !gone && overdue < 0
-		force := c.set().Forced && c.disk().forceRoom < 0
-		if (young && !force) || c.s.awaitsUpload(f.End, force) {
+		v := c.verdictOn(overdue)
+		v.losesUnconsumed = v.losesUnconsumed || gone
+		if !v.mayGo || c.s.awaitsUpload(f.End, v.isUrgent) {
+			break
+		}
+		// Ask before the queues are synced, because a group can hold the file for days.
+		if isHeld = c.keepsUnconsumed(f, v); isHeld {
 			break
 		}
 		if durableEnd < 0 {
 			durableEnd = c.syncQueues()
 			durableEnd = min(durableEnd, c.retainedFrom())
+			// Only now are all queues and tables known to reflect the log before durableEnd.
+			c.surveyOwed()
 		}
 		if f.End > durableEnd {
 			c.warnIfStuck(f)
@@ -190,11 +240,11 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		if deleted > 0 && !c.pause(c.set().FilePause) {
 			break
 		}
-		if !c.deleteUnlessPending(f, overdue, gone, force) {
+		if isHeld = !c.deleteUnlessOwed(f, overdue, gone, v); isHeld {
 			break
 		}
 		deleted++
-		if young {
+		if overdue < 0 {
 			forced++
 		}
 	}
@@ -203,7 +253,7 @@ func (c *cleaner) deleteExpired(now time.Time) {
 	}
 	c.counts.forced.Add(int64(forced))
 	line, disk := c.s.logger.Info, c.disk()
-	if forced > 0 {
+	if forced > 0 && c.set().Forced {
 		line = c.s.logger.Warn
 	}
 	line("commitlog files deleted", "files", deleted, "youngerThanFileReservedTime", forced, "logBegin", int64(l.MinPhy()),
@@ -213,7 +263,7 @@ func (c *cleaner) deleteExpired(now time.Time) {
 // warnIfStuck explains, once for each file, why sends stay rejected although the disk limit may
 // delete unexpired files.
 func (c *cleaner) warnIfStuck(f *format.Segment) {
-	if c.stuckAt == f.End || !c.set().Forced || !errors.Is(c.s.AppendError(), ErrDiskFull) {
+	if c.stuckAt == f.End || !c.verdictOn(0).isUrgent || !errors.Is(c.s.AppendError(), ErrDiskFull) {
 		return
 	}
 	c.stuckAt = f.End
@@ -221,14 +271,26 @@ func (c *cleaner) warnIfStuck(f *format.Segment) {
 		"hint", "if this lasts, see the errors of compaction, the tier, timers, delays and transactions, or free some space")
 }
 
-// deleteUnlessPending deletes f, the oldest log file, and reports whether it did. overdue is the
-// time since it has expired. Only with force does it take a pending message that the tier lacks,
-// except for one that has been popped for too long and cannot be copied.
-func (c *cleaner) deleteUnlessPending(f *format.Segment, overdue time.Duration, gone, force bool) bool {
+// keepsUnconsumed reports whether f must stay for a group, as far as the last survey knows.
+func (c *cleaner) keepsUnconsumed(f *format.Segment, v verdict) bool {
+	return !v.losesUnconsumed && c.owed.Load().unconsumedFrom < f.End && !c.isReleasedByMaster(f.End)
+}
+
+// deleteUnlessOwed deletes f, the oldest log file, and reports whether it did. overdue is the time
+// since it has expired. It takes an owed message that the tier lacks only if v allows that, or if
+// the message has been popped for too long and cannot be copied.
+func (c *cleaner) deleteUnlessOwed(f *format.Segment, overdue time.Duration, gone bool, v verdict) bool {
+	if c.isReleasedByMaster(f.End) {
+		return c.deleteLogFile(f, gone)
+	}
+	if c.keepsUnconsumed(f, v) {
+		return false
+	}
 	lost, err := c.s.onlyInLog(f.Start, f.End)
-	needsOnlyCopies := lost[BacklogPopped] > 0 && (force || lost[BacklogDelayed]+lost[BacklogHalf] == 0)
+	needsOnlyCopies := lost[BacklogPopped] > 0 && (v.losesPending || lost[BacklogDelayed]+lost[BacklogHalf] == 0)
 	copyFailed := false
-	if needsOnlyCopies && c.cannotWait(overdue) {
+	needsRoom := v.isUrgent && !v.losesPending
+	if needsOnlyCopies && (c.cannotWait(overdue) || (needsRoom && c.isWorthCopying(f))) {
 		copyFailed = c.copyForward(f) != nil
 		lost, err = c.s.onlyInLog(f.Start, f.End)
 	}
@@ -244,19 +306,49 @@ func (c *cleaner) deleteUnlessPending(f *format.Segment, overdue time.Duration, 
 	if overdue >= poppedHoldMax && (copyFailed || !c.mayAwaitCopies(f)) {
 		holding[BacklogPopped] = 0
 	}
-	if !force && (err != nil || holding != backlogCounts{}) {
+	if !v.losesPending && (err != nil || holding != backlogCounts{}) {
 		c.noteKept(f, holding)
 		return false
 	}
-	if c.s.syncSuccessors() != nil || !c.deleteLogFile(f, gone) {
+
+	var unconsumed map[string]int64
+	if c.owed.Load().unconsumedFrom < f.End {
+		unconsumed, err = c.unconsumedIn(f)
+	}
+	if (err != nil && !v.losesPending) || !c.rescueFrom(f) || c.s.syncSuccessors() != nil {
 		return false
 	}
-	c.noteLost(f.Path, lost, force)
+	// Save the losses first. A crash right after the deletion would leave no trace of them.
+	if c.s.log.IsReplica() {
+		// Popped messages that a slave deletes are not lost: the master has them, or has reported
+		// their loss. If this slave is elected without the copies, package pop reports them.
+		lost[BacklogPopped] = 0
+	}
+	c.noteLost(f.Path, lost, v.losesPending)
+	c.noteUnconsumedLost(f.Path, unconsumed)
+	c.s.Losses().Save()
+	if !c.deleteLogFile(f, gone) {
+		return false
+	}
+	for kind, n := range lost {
+		c.counts.lost[kind].Add(n)
+	}
 	return true
 }
 
-// mayAwaitCopies reports whether f may stay for popped messages that this broker has not tried to
-// copy. A slave cannot copy them, and if it is elected before the master's copies have arrived, f
+// rescueFrom calls the functions of BeforeDeletion, and reports whether f may go.
+func (c *cleaner) rescueFrom(f *format.Segment) bool {
+	mayWait := c.mayAwaitCopies(f)
+	for _, rescue := range c.rescues.all() {
+		if rescue(f.Start, f.End, mayWait) != nil && mayWait {
+			return false
+		}
+	}
+	return true
+}
+
+// mayAwaitCopies reports whether f may stay for popped messages or dead letters that have no copy
+// yet. A slave cannot copy them, and if it is elected before the master's copies have arrived, f
 // is all that it has. The age of f is taken from the store time of the next record. Unlike the time
 // of the file, that is the same on all replicas.
 func (c *cleaner) mayAwaitCopies(f *format.Segment) bool {
@@ -287,10 +379,7 @@ func (c *cleaner) age(modified, now time.Time) time.Duration {
 // syncQueues syncs the queues and returns the log offset below which every record has a durable
 // unit, or 0 on failure.
 func (c *cleaner) syncQueues() message.PhyOffset {
-	upTo := c.s.Confirmed()
-	if low := c.lowWater.Load(); low != nil {
-		upTo = (*low)()
-	}
+	upTo := c.dispatched()
 	err := c.s.FlushQueues(0)
 	if unwritten, ok := errors.AsType[*UnwrittenError](err); ok {
 		// Some units could not be written, typically because the disk is full. Still allow the
@@ -312,8 +401,16 @@ func (c *cleaner) syncQueues() message.PhyOffset {
 	return 0
 }
 
+func (c *cleaner) dispatched() message.PhyOffset {
+	if low := c.lowWater.Load(); low != nil {
+		return (*low)()
+	}
+	return 0
+}
+
 // DispatchedTo registers a function that returns the log offset below which every record has been
-// dispatched. Retention deletes nothing past it. It is called on the cleaner's goroutine.
+// dispatched. Retention deletes nothing past it, and nothing at all before this call, when the
+// services may not have declared their needs yet. It is called on the cleaner's goroutine.
 func (s *Store) DispatchedTo(lowWater func() message.PhyOffset) { s.cleaner.lowWater.Store(&lowWater) }
 
 // hooks is a list of callbacks that is safe for concurrent use.
@@ -354,6 +451,9 @@ type RetentionStats struct {
 	PendingBytes int64 `metric:"retention_pending_bytes" help:"bytes deleted from the log but not yet freed because readers may still map them"`
 	QueueFiles   int64 `metric:"retention_queue_files_total" help:"queue files deleted"`
 	UsedPercent  int   // of the fuller partition; -1 if unknown
+	// Holds keep log files from being deleted. They are as of the last pass, oldest first and at
+	// most holdsMax. The slice is shared.
+	Holds []Hold
 
 	LostDelayed int64 `metric:"retention_lost_delayed_total" help:"pending delayed messages and consumer retries that the disk limit deleted"`
 	LostHalf    int64 `metric:"retention_lost_half_total" help:"half messages of open transactions that the disk limit deleted"`
@@ -365,6 +465,7 @@ func (s *Store) Retention() RetentionStats {
 	n := &s.cleaner.counts
 	return RetentionStats{Passes: n.passes.Load(), Files: n.files.Load(), Forced: n.forced.Load(), Bytes: n.bytes.Load(),
 		PendingBytes: s.cleaner.pending.Load(), QueueFiles: n.queueFiles.Load(), UsedPercent: int(s.usedPct.Load()),
+		Holds:       s.cleaner.owed.Load().holds,
 		LostDelayed: n.lost[BacklogDelayed].Load(), LostHalf: n.lost[BacklogHalf].Load(), LostPopped: n.lost[BacklogPopped].Load()}
 }
 

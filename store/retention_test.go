@@ -57,6 +57,7 @@ func (a *aged) open() {
 		a.t.Fatal(err)
 	}
 	a.s = s
+	s.DispatchedTo(s.Confirmed)
 }
 
 func (a *aged) pass(after time.Duration) {

@@ -60,18 +60,20 @@ type Store struct {
 	protect  hooks[func(topic string) error]
 	awaited  hooks[func(topic string) bool] // see RetainTombstones
 
+	isRecovered atomic.Bool // see EndRecovery
+
 	tier     atomic.Pointer[Tier]
 	tierOff  atomic.Bool // see SetTierOff
 	reserves reserveTimes
 
 	// Results of the last disk check. Owned by tickLoop once Open has returned.
-	diskFull, diskUnknown, diskForced bool
-	exceeded                          base.DiskLimit // the limit that set diskFull
-	usedPct                           atomic.Int64   // -1 if unknown
-	roomEnd                           atomic.Int64   // see Room
-	diskBytes                         atomic.Int64   // likewise
-	indexSpace                        indexSpace     // likewise
-	shortOfSpace                      atomic.Bool
+	diskFull, diskUnknown bool
+	exceeded              base.DiskLimit // the limit that set diskFull
+	usedPct               atomic.Int64   // -1 if unknown
+	roomEnd               atomic.Int64   // see Room
+	diskBytes             atomic.Int64   // likewise
+	indexSpace            indexSpace     // likewise
+	shortOfSpace          atomic.Bool
 
 	loops     *loop.Group // the tick and the cleaner
 	closeOnce sync.Once
@@ -120,6 +122,7 @@ func open(
 	// queues.
 	dir.Layout = nil
 	s.cleaner = &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
+	s.cleaner.owed.Store(&owed{})
 	s.log.Prime()
 	s.checkDisk()
 	s.warnAboutDisk()
@@ -136,7 +139,10 @@ func open(
 
 // EndRecovery closes the descriptors that recovery has borrowed from the budget for connections.
 // Call it once the log is dispatched again, before accepting clients.
-func (s *Store) EndRecovery() { s.fdCache.SetLimit(budget.Files().FileCache) }
+func (s *Store) EndRecovery() {
+	s.fdCache.SetLimit(budget.Files().FileCache)
+	s.isRecovered.Store(true)
+}
 
 // tickLoop is the only caller of tick.
 func (s *Store) tickLoop(ctx context.Context) {

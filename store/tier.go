@@ -7,6 +7,7 @@ import (
 	"errors"
 	"maps"
 	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 // Tier holds the records that have left the log. Its reads may return a *PendingError.
 type Tier interface {
 	// Uploaded returns the end of the uploaded log. Retention keeps the files that reach it, unless
-	// the disk is nearly full, cleanFileForciblyEnable is set and UploadNow returns false.
+	// the disk limit may delete them and UploadNow returns false.
 	Uploaded() message.PhyOffset
 	// UploadNow asks for an upload ahead of the interval, and reports whether one can be expected.
 	UploadNow() bool
@@ -210,6 +211,20 @@ func (s *Store) ReserveTime(topic string, fallback time.Duration) time.Duration 
 	s.reserves.mu.Lock()
 	defer s.reserves.mu.Unlock()
 	return cmp.Or(s.reserves.byTopic[topic], fallback)
+}
+
+// UnkeptReserveTimes returns the sorted topics whose reserve.time is longer than this store keeps
+// any message.
+func (s *Store) UnkeptReserveTimes() (topics []string) {
+	s.reserves.mu.Lock()
+	defer s.reserves.mu.Unlock()
+	for topic, keep := range s.reserves.byTopic {
+		if !s.set.Tiered && keep > s.cleaner.set().Keep {
+			topics = append(topics, topic)
+		}
+	}
+	slices.Sort(topics)
+	return topics
 }
 
 // ExpireTopics applies the reserve times now. The cleaner calls it periodically. Its effect is not

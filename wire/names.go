@@ -69,6 +69,15 @@ func PredefinedGroups() []string {
 		"CID_ONSAPI_PERMISSION", "CID_ONSAPI_OWNER", "CID_RMQ_SYS_TRANS"}
 }
 
+// BenchGroup begins the names of the groups that the load generator creates.
+const BenchGroup = "peregrine_bench"
+
+// IsConsumerGroup is false for the groups whose offsets record the work of the broker or of a tool,
+// and not the progress of an application.
+func IsConsumerGroup(name string) bool {
+	return name != "TOOLS_CONSUMER" && name != RedriveGroup && !strings.HasPrefix(name, "CID_RMQ_SYS_")
+}
+
 // IsPredefinedGroup reports whether a group exists on every broker.
 func IsPredefinedGroup(name string) bool { return slices.Contains(PredefinedGroups(), name) }
 

@@ -64,7 +64,7 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	}
 	cfg.CheckCRCOnRecover, cfg.DataReadAheadEnable = true, true
 	cfg.DiskSpaceWarningLevelRatio, cfg.DiskSpaceCleanForciblyRatio = 90, 85
-	cfg.CleanFileForciblyEnable = true
+	cfg.CleanFileForciblyEnable = "true"
 	cfg.FileReservedTime, cfg.DeleteFileBatchMax, cfg.CleanResourceInterval = 1, 10, 10_000
 	var err error
 	b.store, err = store.Open(store.Options{FS: disk, Config: cfg, Now: b.now})

@@ -85,7 +85,6 @@ func New(st *store.Store, cfg *config.Config, o Options) (*Engine, error) {
 	}
 	e.gate.init(e, cfg)
 	e.stages.Store(e.newStages(nil))
-	st.DispatchedTo(e.Dispatched)
 	return e, nil
 }
 
@@ -142,6 +141,7 @@ func (e *Engine) Start() error {
 	s.flusher.Start(e.store.Flushed())
 	s.dispatcher.Start(from)
 	s.checkpointer.Start()
+	e.store.DispatchedTo(e.Dispatched)
 	if s.indexer != nil {
 		s.indexer.Start()
 	}

@@ -41,7 +41,7 @@ func (s *Service) queuesOf(parent string) iter.Seq2[queueRange, error] {
 // queuesOfGroup is queuesOf for those that a group has consumed or subscribes to.
 func (s *Service) queuesOfGroup(ref *groups.Group) iter.Seq2[queueRange, error] {
 	parent := ref.LiteParent()
-	if isWildcard(ref) {
+	if IsWildcard(ref) {
 		return s.queuesOf(parent)
 	}
 	list := s.o.Offsets.TopicsOf(ref.Name())
@@ -105,7 +105,9 @@ func (s *Service) storeTime(r queueRange, offset message.QueueOffset) message.Mi
 type Progress struct {
 	Name                      string
 	Committed, Delivered, End message.QueueOffset
-	Unattended                bool // the lite topic has a lag, and no member that subscribes to it
+	// Waiting is the first message after Committed that has not been copied out of its log file.
+	Waiting    message.QueueOffset
+	Unattended bool // the lite topic has a lag, and no member that subscribes to it
 }
 
 // Lag returns the number of unacknowledged messages.
@@ -119,7 +121,7 @@ func (s *Service) ProgressIn(ref *groups.Group, name string) Progress {
 func (s *Service) progress(ref *groups.Group, r queueRange) Progress {
 	parent, name := message.SplitLiteQueue(r.Name)
 	offset, _ := s.position(ref, r)
-	p := Progress{Name: name, Committed: offset, Delivered: offset, End: r.End}
+	p := Progress{Name: name, Committed: offset, Delivered: offset, End: r.End, Waiting: offset}
 	if offset == r.End {
 		return p
 	}
@@ -134,8 +136,20 @@ func (s *Service) progress(ref *groups.Group, r queueRange) Progress {
 	p.Unattended = g.wildcard == nil && (ch == nil || ch.subscriptions.Front() == nil)
 	if ch != nil && ch.batch.blocks() {
 		p.Delivered = min(offset+message.QueueOffset(len(ch.batch.deliveries)), r.End)
+		for d := ch.batch.deliveries.find(offset); d != nil && d.copyEnd > 0; d = ch.batch.deliveries.find(p.Waiting) {
+			p.Waiting++
+		}
 	}
 	return p
+}
+
+// HasMembers reports whether a lite group has a member. Clients behind Apache's proxy send no
+// heartbeats to the broker, so only this package knows them.
+func (s *Service) HasMembers(group, parent string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g := s.parents[parent][group]
+	return g != nil && len(g.members) > 0
 }
 
 // OpenBatch describes the first unacknowledged message of a lite topic.

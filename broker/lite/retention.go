@@ -150,7 +150,7 @@ func (s *Service) Trimmed(removed []light.Range) {
 	for _, r := range removed {
 		parent, _ := message.SplitLiteQueue(r.Name)
 		for _, ref := range byParent[parent] {
-			if offset, committed := s.position(ref, r); offset < r.End && (committed || isWildcard(ref)) {
+			if offset, committed := s.position(ref, r); offset < r.End && (committed || IsWildcard(ref)) {
 				lost[ref.Name()] += uint64(r.End - offset)
 			}
 		}

@@ -114,7 +114,8 @@ func (s *Service) resolve(groupName, parentName string) (*groups.Group, *topics.
 	return ref, parent, nil
 }
 
-func isWildcard(ref *groups.Group) bool {
+// IsWildcard reports whether a group consumes all lite topics of its parent, without subscribing.
+func IsWildcard(ref *groups.Group) bool {
 	_, ok := ref.Config().Attributes["lite.sub.wildcard"]
 	return ok
 }
@@ -130,7 +131,7 @@ func (s *Service) findGroup(name, parent string) *group {
 		return nil
 	}
 	ref, topic, _ := s.resolve(name, parent)
-	if ref != g.ref || topic != g.parent || isWildcard(ref) != (g.wildcard != nil) {
+	if ref != g.ref || topic != g.parent || IsWildcard(ref) != (g.wildcard != nil) {
 		g.drop()
 		return nil
 	}
@@ -152,7 +153,7 @@ func (s *Service) join(groupName, parentName string, c Client) (*member, *wire.E
 		return nil, invalid("the client id is longer than 1024 bytes")
 	}
 	size := c.bytes()
-	if g == nil && isWildcard(ref) {
+	if g == nil && IsWildcard(ref) {
 		size += wildcardBytes
 	}
 	if err := s.checkMemory(c.Account, size); err != nil {
@@ -168,7 +169,7 @@ func (c Client) bytes() int64 { return memberBytes + int64(len(c.ID)) }
 
 func (s *Service) addGroup(ref *groups.Group, parent *topics.Topic, by account.ID) *group {
 	g := &group{s: s, ref: ref, parent: parent, members: map[Client]*member{}, channels: map[string]*channel{}}
-	if isWildcard(ref) {
+	if IsWildcard(ref) {
 		// No arrival will announce the messages that were stored before now, so the group begins
 		// with a pass over the parent's queues (missed is true).
 		g.wildcard = &wildcard{payer: by, missed: true}

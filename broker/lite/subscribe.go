@@ -89,7 +89,7 @@ func (s *Service) Check(c *Change) *wire.Error {
 		return err
 	case !ref.Config().ConsumeEnable || s.o.Groups.ReadForbidden(ref.NameBytes(), c.Parent):
 		return wire.NewError(wire.ResponseIllegalOperation, "group "+c.Group+" is not allowed to consume")
-	case isWildcard(ref) && c.Action == Add:
+	case IsWildcard(ref) && c.Action == Add:
 		// Replace is accepted and ignored, because an SDK sends it without the application's
 		// asking.
 		return errWildcard

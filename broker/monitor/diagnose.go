@@ -147,6 +147,7 @@ func (m *Monitor) examine(g *observed, readsIDs bool) diagnosis.Report {
 	d.checkRegistrations()
 	d.checkUndeliverable()
 	d.checkPause()
+	d.checkHold()
 
 	// A paused group, a group without members, and members that subscribe differently each explain
 	// any lag. The checks for stalls and slow consumers would then only add wrong advice, so they

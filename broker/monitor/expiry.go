@@ -39,10 +39,18 @@ func (s *sampler) retention(p *Progress) (keep time.Duration, isFull bool) {
 	}
 	keep = time.Duration(min(cfg.FileReservedTime, keepHoursMax)) * time.Hour
 	keep = min(keep, s.o.Store.ReserveTime(p.Topic, keep))
-	if s.next.at-s.next.forcedAt < forcedLately && s.logAge < keep {
+	if cfg.CleanFileForciblyEnable == "true" && s.next.at-s.next.forcedAt < forcedLately && s.logAge < keep {
 		return s.logAge, true
 	}
 	return keep, false
+}
+
+// isKept reports whether retention keeps the group's unconsumed messages beyond their time.
+func (s *sampler) isKept(p *Progress) bool {
+	cfg := s.Config()
+	isActive := s.o.Offsets.IsActive(p.Group, p.Topic, s.activeSince()) || s.HasMember(p.Group, p.Topic)
+	hasRoom := s.o.Store.Retention().UsedPercent <= cfg.DiskMaxUsedSpaceRatio || (s.o.Store.HasTier() && !p.isLite)
+	return cfg.CleanFileForciblyEnable != "true" && s.o.Store.ReserveTime(p.Topic, 0) == 0 && isActive && hasRoom
 }
 
 // oldestUnread returns the group's oldest undelivered message in a topic if that message is close
@@ -50,7 +58,7 @@ func (s *sampler) retention(p *Progress) (keep time.Duration, isFull bool) {
 // returns last, the result of the previous sample.
 func (s *sampler) oldestUnread(g *observed, p *Progress, last unread) unread {
 	topic := s.o.Topics.Find(p.Topic)
-	if p.Ready == 0 || topic == nil || topic.Kind() == topics.Compacted {
+	if p.Ready == 0 || topic == nil || topic.Kind() == topics.Compacted || s.isKept(p) {
 		return unread{}
 	}
 	var u unread

@@ -7,6 +7,7 @@
 //
 // One view is the diagnosis of a group, in diagnose.go, traffic.go, stalls.go and expiry.go. It
 // must know how long a condition has lasted, so a master keeps a short history; see history.go.
+// Another view, in owed.go, tells retention what the active groups have not consumed.
 //
 // Most of its tests are broker/tests/services/monitor*_test.go.
 package monitor

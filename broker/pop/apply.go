@@ -264,6 +264,15 @@ func (sub *subscription) commitOffset(q *queue) {
 		needs = []offsets.Named{sub.groupRef, sub.topicRef}
 	}
 
+	// After a restart the table usually has this offset. A commit would make a group that has long
+	// gone count as active again.
+	if q.committed < 0 {
+		if offset, ok := sub.s.o.Offsets.Query(sub.groupName, sub.names[q.retry], q.id); ok && offset == first {
+			q.committed = first
+			return
+		}
+	}
+
 	// If the offset table is full, it rejects the commit. q.committed then keeps its old value, so
 	// that the next settle tries again and the subscription is not forgotten as unused.
 	if ok := sub.s.o.Offsets.Commit(sub.account(), sub.groupName, sub.names[q.retry], q.id, first, needs...); ok {

@@ -7,6 +7,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // backlogs tells retention which queues have unacknowledged deliveries. Their records must stay,
@@ -25,6 +26,33 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 			return
 		}
 	}
+}
+
+// FirstWaiting returns the first message of a queue that waits there for a group, given the group's
+// committed offset. It leaves out the unordered deliveries, which backlogs lists: those can be
+// copied out of retention's way, while a waiting message holds its log file.
+func (s *Service) FirstWaiting(group, name string, id message.QueueID, committed message.QueueOffset) message.QueueOffset {
+	topic, retry := wire.PopBaseTopic(group, name)
+	sub := s.registry.find(subKey{group, topic})
+	if sub == nil && !s.replay.hasGap.Load() {
+		sub = s.replay.subs.find(subKey{group, topic})
+	}
+	if sub == nil {
+		return committed
+	}
+	sub.mu.Lock()
+	defer sub.mu.Unlock()
+	// If the committed offset is lower than POP's, a seek or a pull consumer has moved it back.
+	q := sub.queue(retry, id)
+	if q == nil || committed < q.first() {
+		return committed
+	}
+	for d := range q.each {
+		if !d.isCopied() && (d.is(flagOrdered) || d.index < 0) {
+			return max(committed, d.offset)
+		}
+	}
+	return max(committed, q.next)
 }
 
 func (sub *subscription) appendBacklogs(list []store.Backlog) []store.Backlog {

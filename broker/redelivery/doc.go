@@ -16,6 +16,7 @@
 //	redeliver.go  the request
 //	move.go       retries that no member reads
 //	skip.go       skipping and counting retries
+//	deadletters.go  keeping unhandled dead letters when their log file goes
 package redelivery
 
 import (
@@ -59,8 +60,8 @@ type Options struct {
 
 // Service is safe for concurrent use. Its methods may block.
 type Service struct {
-	o                  Options
-	redelivered, moved atomic.Uint64
+	o                                Options
+	redelivered, moved, lettersEnded atomic.Uint64
 }
 
 // New returns a Service.
@@ -68,11 +69,12 @@ func New(o Options) *Service { return &Service{o: o} }
 
 // Stats is a snapshot for metrics. The counters run from the start of the process.
 type Stats struct {
-	Redelivered uint64 `metric:"redelivered_total" help:"messages and dead letters delivered again to one group on request"`
-	Moved       uint64 `metric:"retries_moved_total" help:"retries moved because their group has changed between pulls and pops"`
+	Redelivered  uint64 `metric:"redelivered_total" help:"messages and dead letters delivered again to one group on request"`
+	Moved        uint64 `metric:"retries_moved_total" help:"retries moved because their group has changed between pulls and pops"`
+	LettersEnded uint64 `metric:"dead_letters_deleted_total" help:"unhandled dead letters that retention deleted"`
 }
 
 // Stats returns the current values.
 func (s *Service) Stats() Stats {
-	return Stats{Redelivered: s.redelivered.Load(), Moved: s.moved.Load()}
+	return Stats{Redelivered: s.redelivered.Load(), Moved: s.moved.Load(), LettersEnded: s.lettersEnded.Load()}
 }

@@ -95,8 +95,8 @@ func (a *app) listLetters(ctx context.Context, group string, all bool, count int
 	a.out.Table("TIME", "BROKER", "OFFSET", "ID", "TOPIC", "ATTEMPTS", "TAG", "BODY")
 	r := &admin.Reader{Client: a.Client, Group: admin.ToolsGroup, Cursors: cursors, Limit: count,
 		Handle: func(_ *admin.Cursor, letter *admin.Record) error {
-			m := a.show(letter)
-			a.out.Row(m, output.Time(m.StoreTime), m.Broker, m.Offset, m.ID, admin.OriginOf(letter), m.ReconsumeTimes, m.Tag, m.text())
+			m, since := a.show(letter), output.Time(int64(letter.DeadSince()))
+			a.out.Row(m, since, m.Broker, m.Offset, m.ID, admin.OriginOf(letter), m.ReconsumeTimes, m.Tag, m.text())
 			return nil
 		}}
 	if err = r.Read(ctx); err == nil && r.Handled == 0 && !a.json {

@@ -138,11 +138,11 @@ func (h *health) check(ctx context.Context) []finding {
 	findings = append(findings, checkAbsent(view, sets)...)
 	findings = append(findings, h.readSettings(ctx, sets)...)
 	for _, set := range sets {
-		replicas, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) (finding, error) { return h.checkReplica(ctx, s), nil })
+		replicas, _ := admin.Each(set.Members, func(s admin.ReplicaStatus) ([]finding, error) { return h.checkReplica(ctx, s), nil })
 		findings = append(findings, h.checkMaster(set))
 		findings = append(findings, h.checkFailover(set)...)
 		findings = append(findings, h.checkCopies(set)...)
-		findings = append(findings, replicas...)
+		findings = append(findings, slices.Concat(replicas...)...)
 		findings = append(findings, h.checkCatalog(ctx, set)...)
 	}
 	findings = append(findings, h.checkGRPC(ctx, sets)...)
@@ -348,10 +348,10 @@ func (h *health) copiesOf(s admin.ReplicaStatus) int {
 	return int(admin.FirstNumber(settings["inSyncReplicas"]))
 }
 
-func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) finding {
+func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) []finding {
 	subject := fmt.Sprint(s.Broker, "/", s.ID, " at ", s.Addr)
 	if s.Error != "" {
-		return finding{"replica", subject, false, s.Error}
+		return []finding{{"replica", subject, false, s.Error}}
 	}
 	info, err := h.RuntimeInfo(ctx, s.Server())
 	percent := math.Round(100 * admin.FirstNumber(info["commitLogDiskRatio"]))
@@ -371,7 +371,17 @@ func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) findin
 	case info["peregrineLosses"] != "" && !h.skipLosses:
 		err = errors.New(info["peregrineLosses"])
 	}
-	return findingOf("replica", subject, detail, err)
+	findings := []finding{findingOf("replica", subject, detail, err)}
+	// One application's backlog fails the check only when it is about to stop all producers.
+	if hold := info["peregrineHold"]; info["peregrineHoldIsUrgent"] == "true" {
+		findings = append(findings, finding{"retention", subject, false, hold})
+	} else if hold != "" {
+		findings = append(findings, finding{warningCheck, subject, true, hold})
+	}
+	if unkept := info["peregrineUnkeptTopics"]; unkept != "" {
+		findings = append(findings, finding{warningCheck, subject, true, unkept})
+	}
+	return findings
 }
 
 // checkGRPC tries the address at which each replica tells gRPC clients to reach it. A failure is

@@ -171,15 +171,17 @@ func (d *doctor) checkDisks(fileBytes int64) {
 			d.add(check, warn, state+"; new log files go to the other directories", "free some space")
 		case reject < 0:
 			d.add(check, fail, state+"; sends would be rejected", "free "+bytesText(-reject)+", or raise diskSpaceWarningLevelRatio")
-		case force < low && d.cfg.CleanFileForciblyEnable:
+		case force < low && d.cfg.CleanFileForciblyEnable == "true":
 			d.add(check, warn, state+"; unexpired messages would be deleted after "+bytesText(max(force, 0))+" more",
-				"free some space, raise diskSpaceCleanForciblyRatio or set cleanFileForciblyEnable=false")
+				"free some space, raise diskSpaceCleanForciblyRatio or remove cleanFileForciblyEnable=true")
 		case reject < low:
 			d.add(check, warn, state+"; sends would be rejected after "+bytesText(reject)+" more", "free some space")
 		case i < len(logs) && u.Total > 0 && fileBytes > u.Total/3:
 			d.add(check, warn, state+"; a log file takes "+bytesText(fileBytes)+", and retention cannot delete the newest",
 				"use a larger disk, or a new store with a smaller mappedFileSizeCommitLog")
-		case d.cfg.CleanFileForciblyEnable:
+		case d.cfg.CleanFileForciblyEnable == "auto":
+			d.add(check, ok, state+"; a full disk deletes consumed messages early, and otherwise rejects sends", "")
+		case d.cfg.CleanFileForciblyEnable == "true":
 			d.add(check, ok, state+"; a full disk deletes the oldest messages (cleanFileForciblyEnable=true)", "")
 		default:
 			d.add(check, ok, state+"; a full disk rejects sends (cleanFileForciblyEnable=false)", "")

@@ -220,7 +220,7 @@ func (failingFile) Datasync() error { return syscall.EIO }
 func TestDiskVerdicts(t *testing.T) {
 	for want, fsys := range map[string]disk{
 		"91 % used, 19.0 GiB free; a full disk deletes": {usedGiB: 181, freeGiB: 19},
-		"unexpired messages would be deleted":           {usedGiB: 43, freeGiB: 7},
+		"a full disk deletes consumed messages early":   {usedGiB: 43, freeGiB: 7},
 		"; sends would be rejected\n":                   {usedGiB: 47, freeGiB: 3},
 		"retention cannot delete the newest":            {usedGiB: 0, freeGiB: 2},
 	} {
@@ -228,7 +228,11 @@ func TestDiskVerdicts(t *testing.T) {
 		d.checkDisks(1 << 30)
 		expect(t, lines(t, d.findings), want)
 	}
-	d := newDoctor(t, disk{}, "flushDiskType=SYNC_FLUSH")
+	d := newDoctor(t, disk{usedGiB: 43, freeGiB: 7}, "cleanFileForciblyEnable=true")
+	d.checkDisks(1 << 30)
+	expect(t, lines(t, d.findings), "unexpired messages would be deleted")
+
+	d = newDoctor(t, disk{}, "flushDiskType=SYNC_FLUSH")
 	for _, kind := range []string{"tmpfs", "btrfs", "zfs"} {
 		d.checkFileSystem("/data", kind, true)
 		expect(t, lines(t, d.findings), "file system warn /data is on "+kind)

@@ -59,6 +59,15 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is {{ $value }} % full."
 
+      - alert: PeregrineLogIsHeld
+        expr: peregrine_retention_held_bytes and peregrine_retention_sends_stop_seconds < 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The {{ $labels.kind }} messages{{ with $labels.group }} of {{ . }}{{ end }} hold {{ $value | humanize1024 }}B of the log on {{ $labels.instance }}.
+            Sends stop in {{ with printf "peregrine_retention_sends_stop_seconds{instance=%q,kind=%q,group=%q}" $labels.instance $labels.kind $labels.group | query }}{{ . | first | value | humanizeDuration }}{{ end }}.
+
       - alert: PeregrineLosesMessages
         expr: increase(peregrine_messages_lost_total[15m]) + increase(peregrine_pop_lost_total[15m]) > 0
         labels: {severity: critical}

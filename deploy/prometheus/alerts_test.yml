@@ -37,6 +37,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'peregrine_retention_held_bytes{instance="b",group="billing",kind="unconsumed"}', values: 2147483648x30}
+      - {series: 'peregrine_retention_sends_stop_seconds{instance="b",group="billing",kind="unconsumed"}', values: 90000x15 7200x15}
+    alert_rule_test:
+      - {alertname: PeregrineLogIsHeld, eval_time: 15m}
+      - alertname: PeregrineLogIsHeld
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, group: billing, kind: unconsumed}
+            exp_annotations: {summary: "The unconsumed messages of billing hold 2GiB of the log on b. Sends stop in 2h 0m 0s."}
+
+  - interval: 1m
+    input_series:
       - {series: 'peregrine_messages_lost_total{instance="b"}', values: 7x20 9x5}
       - {series: 'peregrine_pop_lost_total{instance="b"}', values: 0x26}
     alert_rule_test:

@@ -150,6 +150,11 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 		}
 		return n, "", nil
 	}
+	if k.Default == autoText && slices.Contains(k.Values, "true") && text != autoText {
+		// Apart from auto, this is one of Apache's booleans, and is read like the others.
+		value, warning, err = Key{Type: "yes/no"}.parse(text)
+		return fmt.Sprint(value), warning, err
+	}
 	if k.Values != nil && !slices.Contains(k.Values, text) {
 		return nil, "", fmt.Errorf("expected %s", k.Expect())
 	}

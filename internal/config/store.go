@@ -71,10 +71,11 @@ type StoreConfig struct {
 	DeleteFileBatchMax              int    `key:"deleteFileBatchMax" default:"10" range:"1..10000" reload:"yes" important:"yes" doc:"maximum files deleted per retention pass"`
 	DeleteCommitLogFilesInterval    int64  `key:"deleteCommitLogFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of log files"`
 	DeleteConsumeQueueFilesInterval int64  `key:"deleteConsumeQueueFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of ConsumeQueue files"`
-	CleanFileForciblyEnable         bool   `key:"cleanFileForciblyEnable" default:"true" reload:"yes" important:"yes" doc:"delete unexpired files if space is low"`
 	DiskMaxUsedSpaceRatio           int    `key:"diskMaxUsedSpaceRatio" default:"75" unit:"%" clamp:"10..95" reload:"yes" doc:"disk usage above which expired files are deleted at any hour"`
 	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"auto" unit:"%" clamp:"30..100" reload:"yes" doc:"delete unexpired files above this; auto = 85 if < 8 GiB free"`
 	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"auto" unit:"%" clamp:"35..100" reload:"yes" doc:"reject sends above this usage; auto = 90 if < 4 GiB free"`
+
+	CleanFileForciblyEnable string `key:"cleanFileForciblyEnable" default:"auto" values:"auto|true|false" reload:"yes" important:"yes" doc:"delete unexpired files if space is low; auto = unless owed"`
 
 	MessageDelayLevel            string `key:"messageDelayLevel" default:"1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h" doc:"delay of each level, starting with level 1"`
 	FlushDelayOffsetInterval     int64  `key:"flushDelayOffsetInterval" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between writes of delayOffset.json"`

@@ -83,7 +83,7 @@ func (f setup) config() *config.Config {
 	if f.retain > 0 { // every file is expired, but deleted only on request or when the disk is full
 		cfg.CleanResourceInterval, cfg.DeleteFileBatchMax, cfg.DeleteCommitLogFilesInterval, cfg.DeleteConsumeQueueFilesInterval = 20,
 			f.retain, 1, 1
-		cfg.DiskMaxUsedSpaceRatio, cfg.CleanFileForciblyEnable = 75, true
+		cfg.DiskMaxUsedSpaceRatio, cfg.CleanFileForciblyEnable = 75, "true"
 	}
 	return cfg
 }

@@ -28,6 +28,7 @@ const (
 	PilingRetries          Cause = "piling_retries"
 	SlowConsumers          Cause = "slow_consumers"
 	Expiring               Cause = "expiring_messages"
+	HoldsLog               Cause = "holds_log"
 	PausingMember          Cause = "pausing_member"
 	IdleMembers            Cause = "idle_members"
 )
@@ -50,6 +51,7 @@ var causes = []titled{
 	{PilingRetries, "Retries pile up"},
 	{SlowConsumers, "Consumers are too slow"},
 	{Expiring, "Messages will expire unread"},
+	{HoldsLog, "The backlog holds the log"},
 	{PausingMember, "A member pauses between receives"},
 	{IdleMembers, "More members than queues"},
 }

@@ -1,5 +1,7 @@
 package message
 
+import "strconv"
+
 // LiteRedeliveryTopic holds the messages of lite topics that are delivered again to one group. They
 // are not in their parent topic, where ordinary groups would get them too. It is peregrine's own.
 const LiteRedeliveryTopic = "rmq_sys_LITE_REDELIVERY"
@@ -11,7 +13,7 @@ func IsStaleProperty(name []byte) bool {
 	case PropertyDelay, PropertyWait, PropertyRealTopic, PropertyRealQueueID, PropertyTransactionPrepared, PropertyTransactionCheckTimes,
 		PropertyTranPreparedQueueOffset, PropertyReconsumeTime, PropertyMaxReconsumeTimes, PropertyConsumeStartTime, PropertyPopCK,
 		PropertyFirstPopTime, PropertyStartDeliverTime, PropertyTimerEngine, PropertyCRC32, PropertyInnerMultiDispatch,
-		PropertyInnerMultiQueueOffset, PropertyMinOffset, PropertyMaxOffset:
+		PropertyInnerMultiQueueOffset, PropertyMinOffset, PropertyMaxOffset, PropertyDeadSince:
 		return true
 	// The timer properties are listed by name and not matched by prefix, because an application's
 	// own property may begin with TIMER_ too.
@@ -32,3 +34,12 @@ func (v *View) ID() string {
 
 // OffsetID returns the id that the broker gave the record, from its address and the log offset.
 func (v *View) OffsetID() string { return string(AppendOffsetMsgID(nil, v.StoreHost, v.PhyOffset)) }
+
+// DeadSince returns when v, a dead letter, was first stored as such.
+func (v *View) DeadSince() Millis {
+	text, _ := GetProperty(v.Properties, PropertyDeadSince)
+	if since, err := strconv.ParseInt(string(text), 10, 64); err == nil {
+		return min(Millis(since), v.StoreTimestamp)
+	}
+	return v.StoreTimestamp
+}

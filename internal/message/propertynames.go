@@ -68,6 +68,10 @@ const PropertyPopReturns = "POP_RETURNS"
 // "peregrine dlq redrive" sets it.
 const PropertyRedrivenFrom = "REDRIVEN_FROM"
 
+// PropertyDeadSince is on a dead letter that retention has copied forward. It holds the store time
+// of the first letter, in ms.
+const PropertyDeadSince = "DEAD_SINCE"
+
 // PropertyUnverifiedSender names the user who has sent a retry or a dead letter itself, and may not
 // publish to the topic that it is said to be from. It is peregrine's own.
 const PropertyUnverifiedSender = "UNVERIFIED_SENDER"

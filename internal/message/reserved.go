@@ -28,7 +28,7 @@ func IsInternalProperty(name []byte) bool {
 	switch string(name) {
 	case PropertyShardingKey, PropertyTraceContext, PropertyInnerMultiDispatch, PropertyPopReturns, PropertyRedrivenFrom,
 		PropertyUnverifiedSender, "INNER_NUM", "INNER_BASE", "TRANS_OFFSET", "TRANSACTION_CHECK_TIMES", "CHECK_IMMUNITY_TIME_IN_SECONDS",
-		"TIMER_ROLL_LABEL", "E_T", "REDIRECT", "PROPERTY_FORWARD_QUEUE_ID":
+		PropertyDeadSince, "TIMER_ROLL_LABEL", "E_T", "REDIRECT", "PROPERTY_FORWARD_QUEUE_ID":
 		return true
 	}
 	return IsReservedProperty(name) || strings.HasPrefix(string(name), "__")

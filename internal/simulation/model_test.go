@@ -205,7 +205,7 @@ type conditions struct {
 
 func (c conditions) tierOn() bool { return c.cfg.Tier != "" }
 func (c conditions) forcesOut() bool {
-	return c.running && c.diskUsed > 85 && c.cfg.CleanFileForciblyEnable
+	return c.running && c.diskUsed > 85 && c.cfg.CleanFileForciblyEnable != "false"
 }
 func (c conditions) rejectsSends() bool { return c.diskUsed > 90 }
 func (c conditions) exhausted() bool    { return c.diskUsed >= 100 }

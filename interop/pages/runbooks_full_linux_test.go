@@ -22,13 +22,14 @@ func TestPageFullDisk(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0")
 	h.sh("mq0", "mount -t tmpfs -o size=64m tmpfs /var/lib/peregrine; chown peregrine: /var/lib/peregrine")
-	startBrokerA(h, "cleanFileForciblyEnable=false", "cleanResourceInterval=200")
+	startBrokerA(h, "cleanResourceInterval=200")
 	fillOrders(h, "mq0")
 	h.fails("mq0", "head -c 100000 /dev/urandom >large; while true; do peregrine produce orders --file large --count 50 >/dev/null; done",
 		"disk full")
 
-	// Two days pass.
-	h.sh("mq0", "systemctl stop peregrine; touch -d '2 days ago' /var/lib/peregrine/store/commitlog/*; systemctl start peregrine")
+	// The group holds the log after a restart too.
+	h.sh("mq0", "systemctl restart peregrine")
+	h.prints("mq0", "peregrine health 2>&1 || true", "group billing holds")
 	h.prints("mq0", "curl -s 'http://127.0.0.1:10920/readyz?format=json'", "disk_full")
 	h.page("runbooks/full-disk.md").finish()
 	h.sh("mq0", "peregrine produce orders again")

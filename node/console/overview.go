@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/admin"
+	"peregrine/broker/monitor"
 	"peregrine/broker/replica/ha"
 	"peregrine/internal/message"
 	"peregrine/internal/stalls"
@@ -33,6 +34,8 @@ type overview struct {
 	RemotingConnections int64 `json:"remotingConnections"`
 	GRPCConnections     int   `json:"grpcConnections"`
 	DiskUsedPercent     int   `json:"diskUsedPercent"` // -1 if unknown
+	// Hold says who holds so much of the log that the operator should know.
+	Hold string `json:"hold,omitempty"`
 
 	Replication replication   `json:"replication"`
 	Log         logOffsets    `json:"log"`
@@ -94,6 +97,9 @@ var overviewView = view[overview]{"overview", func(l *local) part[overview] {
 	o.RemotingConnections = max(s.Network.Connections-int64(s.Gateway.GRPCConnections), 0)
 	o.GRPCConnections = s.Gateway.GRPCConnections
 	o.DiskUsedPercent = s.Retention.UsedPercent
+	if hold := s.Retention.OldestHold(); hold.NeedsAttention() {
+		o.Hold = monitor.Describe(hold)
+	}
 	o.Replication = replicationOf(&s.Replication)
 	o.Log = logOffsets{Start: s.MinPhy, Appended: s.Wrote, Dispatched: dispatched, Flushed: s.Flushed, OldestStored: max(s.OldestStored, 0)}
 	o.Samples = l.console.history.since(since)

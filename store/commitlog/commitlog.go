@@ -89,10 +89,11 @@ type CommitLog struct {
 
 	gateMu      sync.Mutex // guards the causes; leaf
 	closed      bool
-	failed      error // sticky: a failed sync
-	full        error // disk over the threshold
-	dispatchErr error // queues cannot be written
-	noSpace     error // the allocator's last error
+	failed      error  // sticky: a failed sync
+	full        error  // disk over the threshold
+	dispatchErr error  // queues cannot be written
+	noSpace     error  // the allocator's last error
+	holder      string // see SetHolder
 
 	tableMu sync.Mutex    // guards retired and updates of files; leaf
 	retired []*mappedView // the mappings of cold and deleted files that are still pinned
@@ -247,13 +248,24 @@ func (l *CommitLog) AppendError() error {
 
 // setCause sets or clears a transient cause of failure.
 func (l *CommitLog) setCause(cause *error, err error) {
+	l.gateMu.Lock()
+	if full, ok := err.(*base.DiskFullError); ok {
+		full.Holder = l.holder
+	}
 	if err != nil {
 		l.lastFailure.Store(&err)
 	}
-	l.gateMu.Lock()
 	*cause = err
 	l.gateMu.Unlock()
 	l.publishGate()
+}
+
+// SetHolder sets the DiskFullError.Holder of the errors with which appends fail. A full disk gets a
+// new error with each tick.
+func (l *CommitLog) SetHolder(text string) {
+	l.gateMu.Lock()
+	defer l.gateMu.Unlock()
+	l.holder = text
 }
 
 func (l *CommitLog) noSpaceCause() error {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 	"peregrine/store/internal/base"
 )
@@ -27,9 +28,11 @@ const reportedMax = 10_000
 // is not empty. The list outlasts a restart. The operator clears it by deleting its file, also
 // while the broker runs.
 type Losses struct {
-	Path  string // of the file
-	env   base.Env
-	saved int // how many of the first lines are in the file; owned by the caller of Save
+	Path string // of the file
+	env  base.Env
+
+	saving loop.Mutex // held by Save, during its I/O too; guards saved
+	saved  int        // how many of the first lines are in the file
 
 	mu       sync.Mutex // leaf, and not held during I/O; guards the fields below
 	lines    []string
@@ -83,8 +86,10 @@ func (l *Losses) List() []string {
 
 // Save forgets the saved losses if the operator has deleted the file, and durably writes the new
 // losses. After a failure, as on a full disk, the next call tries again. Without any loss it does
-// not touch the disk. Calls must not overlap.
+// not touch the disk.
 func (l *Losses) Save() {
+	l.saving.Lock()
+	defer l.saving.Unlock()
 	if l.saved > 0 {
 		if _, err := l.env.FS.Stat(l.Path); os.IsNotExist(err) {
 			l.mu.Lock()

@@ -100,6 +100,7 @@ func (m *Master) Decode(ctx context.Context, code wire.RequestCode, header, resp
 // Info is a part of the response to GET_BROKER_RUNTIME_INFO.
 type Info struct {
 	First, End message.PhyOffset // of the log
+	OwedFrom   message.PhyOffset // see store.Store.OwedFrom; 0 if the master does not tell
 	Active     bool              // false while a master is still taking over
 	// Logs is set if the master keeps its tables in the state log. History is their origin, and is
 	// empty until it has taken over.
@@ -123,9 +124,11 @@ func (m *Master) Info(ctx context.Context) (Info, error) {
 	}
 	history, logs := info.Table["stateHistory"]
 	now, _ := strconv.ParseInt(info.Table["peregrineTime"], 10, 64)
+	owedFrom, _ := strconv.ParseInt(info.Table["peregrineOwedFrom"], 10, 64)
 	return Info{
 		First: message.PhyOffset(max(first, 0)), End: message.PhyOffset(max(end, 0)), Active: info.Table["brokerActive"] != "false",
 		Logs: logs, History: history, Time: message.Millis(now), Clocks: info.Table["peregrineClocks"],
+		OwedFrom: message.PhyOffset(owedFrom),
 	}, nil
 }
 

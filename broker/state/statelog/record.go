@@ -29,12 +29,13 @@ const (
 	Quotas
 	Usage // what users hold of the limits whose entries name no owner
 	LiteSubscriptions
-	Catalog // how much of the catalog the other tables reflect
+	Catalog  // how much of the catalog the other tables reflect
+	Activity // when each group last had a member or a commit in a topic
 	tablesEnd
 )
 
 var tableNames = [tablesEnd]string{"", "topics", "groups", "forbidden", "modes", "users", "offsets", "locks", "delays", "timers",
-	"quotas", "usage", "lite subscriptions", "catalog"}
+	"quotas", "usage", "lite subscriptions", "catalog", "activity"}
 
 func (id TableID) String() string {
 	if id > 0 && id < tablesEnd {

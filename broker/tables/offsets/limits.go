@@ -16,6 +16,8 @@ const (
 	// queuesPerEntry bounds the offsets in one entry of the state log, and entriesPerWrite the
 	// entries that are in memory at once.
 	queuesPerEntry, entriesPerWrite = 256, 4096
+	// activityStep is how old a pair's time of activity may get before it is renewed, in ms.
+	activityStep = 10 * 60_000
 	// ResetsMax bounds the pending resets. Further ones are committed but not returned to a pull.
 	ResetsMax = 1_000_000
 )

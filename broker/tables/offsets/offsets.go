@@ -104,6 +104,11 @@ func Open(o Options) (*Table, error) {
 	t.fileBytes.Store(2 * int64(len(loaded.table)))
 	_ = loaded.each(t.adopt) // it fails only if there is no file
 	t.adoptOwners(loaded.owners)
+	for at, keys := range loaded.activity {
+		for _, key := range keys {
+			t.setActivity(key, at)
+		}
+	}
 	for key, queues := range loaded.resets {
 		topic, group, _ := strings.Cut(key, "@")
 		for id, offset := range queues {
@@ -117,6 +122,7 @@ func Open(o Options) (*Table, error) {
 	o.Log.Register(statelog.Offsets, statelog.Table{
 		Apply: t.apply, ApplyAfterHole: t.applyAfterHole, Collect: t.collect, File: t.file, Save: t.Persist,
 	})
+	o.Log.Register(statelog.Activity, statelog.Table{Apply: t.applyActivity, File: t.file, Save: t.Persist})
 	return t, nil
 }
 

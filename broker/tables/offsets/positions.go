@@ -46,7 +46,11 @@ type pair struct {
 	mu           sync.Mutex // before unlogged.mu
 	listed       bool       // the pair is in the list of unlogged; guarded by mu
 	// The pair has a change that must reach the log; see unlogged.pressed. It is guarded by mu.
-	pressing  bool
+	pressing bool
+	// See activity.go. These are guarded by mu. activeAt is 0 until it is known.
+	isUsed, lacksActivityEntry bool
+	activeAt                   message.Millis
+
 	next      *pair         // in unlogged, which guards it
 	offsets   []queueOffset // sorted by id; adding one also requires Positions.mu
 	bytes     int64         // guarded by Positions.mu
@@ -194,6 +198,7 @@ func (t *Positions) update(p *pair, by account.ID, id message.QueueID, offset me
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.isUsed = true
 	i, known := p.search(id)
 	if known && p.offsets[i].offset != offset {
 		old := p.offsets[i].offset
@@ -265,6 +270,7 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 	p.offsets[i].offset = offset
 	t.file.Touch()
 	if mode != logged {
+		p.isUsed = true
 		t.unlogged.add(p, !known || offset < old)
 	}
 	return true
@@ -361,6 +367,17 @@ func (t *Positions) GroupsOf(topic string) []string {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// Furthest returns the highest offset that any group has in each queue of the topics with a prefix.
+func (t *Positions) Furthest(prefix string) map[string]map[message.QueueID]message.QueueOffset {
+	byTopic := map[string]map[message.QueueID]message.QueueOffset{}
+	for _, p := range t.filter(func(p Pair) bool { return strings.HasPrefix(p.Topic, prefix) }) {
+		p.Each(func(id message.QueueID, offset message.QueueOffset) {
+			nested.Set(byTopic, p.Topic, id, max(offset, byTopic[p.Topic][id]))
+		})
+	}
+	return byTopic
 }
 
 // PairsOf returns the pairs of a topic, in no particular order.

@@ -253,7 +253,7 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 	// Write no record for the forward progress of a user who has written too many state records.
 	// The offsets still reach the file. After a failover the group repeats more messages, but skips
 	// none.
-	if !p.pressing && !t.writes.LogsProgress(p.committer) {
+	if !p.pressing && !p.lacksActivityEntry && !t.writes.LogsProgress(p.committer) {
 		return entries
 	}
 	p.pressing = false
@@ -269,6 +269,10 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 	}
 	first := len(entries)
 	entries = appendEntries(entries, p.owner, p.group, p.topic, values)
+	if p.lacksActivityEntry {
+		entries = append(entries, activityEntry(p.group, p.topic, p.activeAt))
+		p.lacksActivityEntry = false
+	}
 	for i := first; i < len(entries); i++ {
 		entries[i].Account = p.committer
 	}
@@ -283,9 +287,10 @@ func (t *Table) listAgain(read, unread []*pair) {
 		if i >= len(read) {
 			p.listed = false
 		}
-		// appendPair may have cleared pressing for the write that failed, so assume that it was
-		// set.
+		// appendPair may have cleared these two marks for the write that failed, so assume that
+		// they were set.
 		p.pressing = true
+		p.lacksActivityEntry = p.activeAt != 0
 		t.unlogged.add(p, false)
 		p.mu.Unlock()
 	}

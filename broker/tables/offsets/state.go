@@ -22,9 +22,10 @@ type content struct {
 	table   text                           // offsetTable; see each
 	light   map[string]message.QueueOffset // by topic@group
 	// resets has the pending resets, by topic@group.
-	resets map[string]map[message.QueueID]message.QueueOffset
-	owners map[string][]string // see keysByOwner
-	rest   statefile.Extra
+	resets   map[string]map[message.QueueID]message.QueueOffset
+	owners   map[string][]string         // see keysByOwner
+	activity map[message.Millis][]string // see keysByActivity
+	rest     statefile.Extra
 
 	lightParts int32 // only in a response
 }
@@ -40,6 +41,8 @@ type layout struct {
 	Resets map[string]map[message.QueueID]message.QueueOffset `json:"peregrineResets,omitempty"`
 	// Owners is another; see keysByOwner.
 	Owners map[string][]string `json:"peregrineOwners,omitempty"`
+	// Activity is a third; see keysByActivity.
+	Activity map[message.Millis][]string `json:"peregrineActivity,omitempty"`
 }
 
 // text is a JSON value that aliases the input. With a million offsets, each copy or decoded form of
@@ -60,7 +63,7 @@ func parse(data []byte) (c content, err error) {
 	c.table = members["offsetTable"]
 	known := map[string]any{
 		"dataVersion": &c.version, "peregrineResets": &c.resets, lightTableName: &c.light, lightPartsName: &c.lightParts,
-		"peregrineOwners": &c.owners,
+		"peregrineOwners": &c.owners, "peregrineActivity": &c.activity,
 	}
 	for name, value := range members {
 		if into := known[name]; into != nil {
@@ -124,6 +127,7 @@ func (t *Table) encode() []byte {
 	l, rest := t.snapshot(t.filter(isSpecial))
 	l.Resets = t.pendingResets()
 	l.Owners = t.keysByOwner()
+	l.Activity = t.keysByActivity()
 	if t.light {
 		rest = splitLight(l, rest)
 	}

@@ -19,7 +19,7 @@ type Space interface {
 }
 
 // Disk keeps any one user from filling the disk, which would stop the sends of all others. It
-// admits everything while cleanFileForciblyEnable is set, since a full disk then stops no send.
+// admits everything while the disk limit can delete old files, since no send is stopped then.
 //
 // Most of the disk is free for all. Of its last part, the reserve, a user may have written as much
 // as still remains. The accounts are not durable: after a restart a user can take half of what is

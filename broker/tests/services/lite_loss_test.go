@@ -36,7 +36,7 @@ func TestAcknowledgedLiteMessageIsNoDeadLetter(t *testing.T) {
 
 func TestRetentionKeepsInvisibleLiteMessages(t *testing.T) {
 	t.Parallel()
-	c := NewLiteConsumer(Start(t, With(ExpiringCompaction...)))
+	c := NewLiteConsumer(Start(t, With(ExpiringCompaction...), With("cleanFileForciblyEnable=true")))
 	c.Subscribe("a")
 	c.SendLite("a0")
 	held := c.Gets("a0")
@@ -54,7 +54,7 @@ func TestRetentionKeepsInvisibleLiteMessages(t *testing.T) {
 
 func TestInvisibleLiteMessagesOutliveTheirFile(t *testing.T) {
 	t.Parallel()
-	b := Start(t, OnDisk(faultfs.New()), With(ExpiringCompaction...))
+	b := Start(t, OnDisk(faultfs.New()), With(ExpiringCompaction...), With("cleanFileForciblyEnable=true"))
 	c := NewLiteConsumer(b)
 	c.Subscribe("a")
 	c.SendLite("a0 a1 a2")

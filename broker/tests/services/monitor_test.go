@@ -458,7 +458,13 @@ func TestExpiringMessages(t *testing.T) {
 	past.Put(-9*60, "T", "old", "UNIQ_KEY\x01old\x02")
 	past.Put(-7*60, "T", "newer", "")
 	past.Shutdown()
-	s := sceneOn(Start(t, OnDisk(disk), longWindow, With("fileReservedTime=10")))
+
+	// By default the messages stay while the disk has room.
+	s := sceneOn(Start(t, OnDisk(disk.Kill()), longWindow, With("fileReservedTime=10")))
+	s.pass(1)
+	s.expectNothing()
+
+	s = sceneOn(Start(t, OnDisk(disk), longWindow, With("fileReservedTime=10", "cleanFileForciblyEnable=true")))
 	s.pass(1)
 	s.expect(diagnosis.Expiring, "the oldest of 2, message old", "is 9h old and may be deleted in 1h", "fileReservedTime")
 	s.commit(0, 1)

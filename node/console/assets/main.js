@@ -37,9 +37,9 @@ function showState(state, tone, problem = "") {
 }
 
 // showHealth says "ready" only if this node is, and no other is known to be down or behind.
-function showHealth({state, replication: r}) {
+function showHealth({state, hold, replication: r}) {
   const isShort = r.master && r.inSync < r.expected;
-  const problem = trouble() || (isShort ? `Only ${r.inSync} of ${r.expected} replicas are in sync.` : "");
+  const problem = trouble() || (isShort ? `Only ${r.inSync} of ${r.expected} replicas are in sync.` : "") || (hold ? `Retention: ${hold}.` : "");
   if (!state.ready) showState("not ready", "bad", `Sends are rejected: ${state.reason}. ${trouble()}`);
   else if (problem) showState("degraded", "warn", problem);
   else if (cluster.latest || access.tenant) showState("ready", "good");

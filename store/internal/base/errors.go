@@ -1,8 +1,10 @@
 package base
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"strings"
 )
 
 // Errors for use with errors.Is.
@@ -57,6 +59,8 @@ type DiskFullError struct {
 	Needed    int64 // free bytes at which the write is accepted; unset with a Cause
 	ResumePct int   // usage at which rejected sends are accepted again; 0 for other writes
 	Cause     error // the system's error, nil when only the threshold was crossed
+	// Holder says for whom retention keeps the log, and how to end that. It may be empty.
+	Holder string
 }
 
 func (e *DiskFullError) Error() string {
@@ -64,15 +68,15 @@ func (e *DiskFullError) Error() string {
 		return fmt.Sprintf("store: disk full: no space for %s (usage unknown, threshold %d %%): %v", e.Path, e.Threshold, e.Cause)
 	}
 	if e.Cause != nil {
-		return fmt.Sprintf("store: disk full: no space for %s (%d %% used, threshold %d %%, %d bytes free): %v",
-			e.Path, e.UsedPct, e.Threshold, e.Free, e.Cause)
+		return fmt.Sprintf("store: disk full: no space for %s (%d %% used, threshold %d %%, %d bytes free): %v%s",
+			e.Path, e.UsedPct, e.Threshold, e.Free, e.Cause, strings.TrimSuffix("; "+e.Holder, "; "))
 	}
 	resume := ""
 	if e.ResumePct > 0 {
 		resume = fmt.Sprintf(", sends resume at %d %%", e.ResumePct)
 	}
-	return fmt.Sprintf("store: disk full: %s is %d %% used, threshold %d %%%s: %d bytes free, %d needed; "+
-		"free some space or raise diskSpaceWarningLevelRatio", e.Path, e.UsedPct, e.Threshold, resume, e.Free, e.Needed)
+	return fmt.Sprintf("store: disk full: %s is %d %% used, threshold %d %%%s: %d bytes free, %d needed; %s",
+		e.Path, e.UsedPct, e.Threshold, resume, e.Free, e.Needed, cmp.Or(e.Holder, "free some space or raise diskSpaceWarningLevelRatio"))
 }
 
 // Is makes errors.Is(err, ErrDiskFull) true.

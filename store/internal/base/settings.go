@@ -99,8 +99,13 @@ type Retention struct {
 	Batch      int           // deleteFileBatchMax
 	FilePause  time.Duration // deleteCommitLogFilesInterval
 	QueuePause time.Duration // deleteConsumeQueueFilesInterval
-	Forced     bool          // cleanFileForciblyEnable
 	UsedPct    int           // diskMaxUsedSpaceRatio
+
+	// cleanFileForciblyEnable lets the disk limit delete unexpired files: any file if it is true,
+	// and a file without owed messages if it is auto.
+	Forced, ForcedUnlessOwed bool
+	// HidesGroups keeps the name of one tenant's group out of the errors that other tenants get.
+	HidesGroups bool
 }
 
 // Update replaces the settings that can change at run time. It is safe for concurrent use.

@@ -9,7 +9,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
+	"peregrine/broker/monitor"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -183,7 +185,22 @@ func (s *service) addConflicts(info map[string]string) {
 	}
 }
 
+// addRetention tells slaves what this broker owes. It tells "peregrine health" who holds the log,
+// which is urgent if it stops the sends within an hour, and which topics lose messages too early.
+func (s *service) addRetention(info map[string]string) {
+	info["peregrineOwedFrom"] = number(int64(s.Store.OwedFrom()))
+	if h := s.Store.Retention().OldestHold(); h.NeedsAttention() {
+		info["peregrineHold"] = monitor.Describe(h)
+		info["peregrineHoldIsUrgent"] = strconv.FormatBool(h.StopsSendsIn >= 0 && h.StopsSendsIn < time.Hour)
+	}
+	if topics := s.Store.UnkeptReserveTimes(); len(topics) > 0 {
+		info["peregrineUnkeptTopics"] = fmt.Sprintf("the reserve.time of %s is longer than fileReservedTime, and cannot be kept; "+
+			"set peregrine.tier to a directory or a bucket, or lower the attribute", strings.Join(topics[:min(len(topics), 20)], ", "))
+	}
+}
+
 func (s *service) addDiskInfo(info map[string]string) {
+	s.addRetention(info)
 	for _, dir := range s.Config.Get().LogDirs() {
 		if u, err := s.FS.DiskUsage(dir); err == nil {
 			info["commitLogDiskRatio_"+dir] = decimal(float64(u.UsedPercent()) / 100)

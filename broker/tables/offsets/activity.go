@@ -1,0 +1,116 @@
+package offsets
+
+import (
+	"encoding/binary"
+	"slices"
+	"strings"
+	"time"
+
+	"peregrine/broker/state/statelog"
+	"peregrine/internal/message"
+)
+
+// Retention keeps the messages that an active group has not passed, so each pair remembers when it
+// last had a member or a commit. That time is an entry of the table statelog.Activity, and is saved
+// with the offsets. A restart or a failover therefore neither ends a group's time nor begins it
+// again.
+//
+// A commit only sets pair.isUsed. ReviewActivity turns that into a time, and renews the time only
+// when it is activityStep old. So an idle group with members costs one record in that period.
+
+// ActiveFor is the least time for which a group stays active on a topic after its last member or
+// commit there.
+const ActiveFor = 7 * 24 * time.Hour
+
+// ReviewActivity brings the times of activity up to date. Call it every few seconds. hasMember is
+// called without any lock. A pair that has no time yet, as after a takeover from Apache RocketMQ,
+// counts as active from now on.
+func (t *Table) ReviewActivity(hasMember func(group, topic string) bool) {
+	now := t.now()
+	isDue := func(p Pair) bool {
+		p.offsets.mu.Lock()
+		defer p.offsets.mu.Unlock()
+		isRecent := p.offsets.activeAt <= now+activityStep && now-p.offsets.activeAt < activityStep
+		p.offsets.isUsed = p.offsets.isUsed && !isRecent
+		return !isRecent
+	}
+	for _, due := range t.filter(isDue) {
+		isAttended := hasMember(due.Group, due.Topic)
+		p := due.offsets
+		p.mu.Lock()
+		// A time in the future is from a clock that was ahead, and would never end.
+		if isAttended || p.isUsed || p.activeAt == 0 || p.activeAt > now {
+			p.activeAt = now
+			p.isUsed = false
+			p.lacksActivityEntry = true
+			t.file.Touch()
+			t.unlogged.add(p, false)
+		}
+		p.mu.Unlock()
+	}
+}
+
+// IsActive reports whether a group has offsets in a topic, and has had a member or a commit there
+// since a time.
+func (t *Positions) IsActive(group, topic string, since message.Millis) bool {
+	p := t.find([]byte(group), []byte(topic))
+	return p != nil && p.isActive(since)
+}
+
+// ActivePairs returns the pairs for which IsActive is true, in no particular order.
+func (t *Positions) ActivePairs(since message.Millis) []Pair {
+	return t.filter(func(p Pair) bool { return p.offsets.isActive(since) })
+}
+
+func (p *pair) isActive(since message.Millis) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.isUsed || p.activeAt == 0 || p.activeAt+activityStep >= since
+}
+
+// activityEntry returns the entry that says when a pair was last active. Its key is that of the
+// pair's offsets, and its value is a varint.
+func activityEntry(group, topic string, at message.Millis) statelog.Entry {
+	return statelog.Entry{Table: statelog.Activity, Key: topic + "@" + group, Value: binary.AppendVarint(nil, int64(at))}
+}
+
+// applyActivity implements statelog.Table.
+func (t *Table) applyActivity(entries []statelog.Entry, _ message.PhyOffset) error {
+	for _, e := range entries {
+		at, n := binary.Varint(e.Value)
+		if n <= 0 {
+			return statelog.Invalid(e, errMalformed)
+		}
+		t.setActivity(e.Key, message.Millis(at))
+	}
+	return nil
+}
+
+// setActivity does nothing if the pair, which key names as topic@group, has been removed.
+func (t *Table) setActivity(key string, at message.Millis) {
+	topic, group, _ := strings.Cut(key, "@")
+	if p := t.find([]byte(group), []byte(topic)); p != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.activeAt = at
+		p.isUsed = false
+		t.file.Touch()
+	}
+}
+
+// keysByActivity returns the sorted topic@group of the pairs, by their time of activity. Pairs that
+// were reviewed together share a time.
+func (t *Table) keysByActivity() map[message.Millis][]string {
+	keys := map[message.Millis][]string{}
+	t.scan(func(p Pair) {
+		p.offsets.mu.Lock()
+		defer p.offsets.mu.Unlock()
+		if at := p.offsets.activeAt; at != 0 {
+			keys[at] = append(keys[at], p.Topic+"@"+p.Group)
+		}
+	})
+	for _, list := range keys {
+		slices.Sort(list)
+	}
+	return keys
+}
