@@ -1,10 +1,13 @@
 package store
 
 import (
+	"sort"
+
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
+	"peregrine/store/format"
 	"peregrine/store/internal/base"
 	"peregrine/store/migrate/takeover"
 	"peregrine/store/recovery"
@@ -24,6 +27,14 @@ type Survey struct {
 	fsys sysio.FS
 	set  base.Settings
 	lay  *datadir.Layout
+
+	queueFiles     map[queueName][]datadir.DataFile
+	lastRecordFile int64 // the start of the newest log file that has a record
+}
+
+type queueName struct {
+	topic string
+	id    message.QueueID
 }
 
 // PredictStart sets FullScan, and adds to Warnings. It reads a few pages of every queue. A broker
@@ -42,6 +53,29 @@ func (s Survey) ReadAt(b []byte, phy message.PhyOffset) (int, error) {
 		}
 	}
 	return 0, ErrOutOfRange
+}
+
+// BytesHeldBy returns the size of the log files that retention would keep for a consumer at an
+// offset of a queue. The newest file does not count, since it is kept anyway.
+func (s Survey) BytesHeldBy(topic string, id message.QueueID, offset message.QueueOffset) int64 {
+	for _, f := range s.queueFiles[queueName{topic, id}] {
+		// Units are in the order of the log, and are followed by zeros. Find the first unit at or
+		// after the offset whose record has not expired.
+		var unit Unit
+		count := int(f.Size / format.UnitBytes)
+		read := func(i int) bool {
+			var b [format.UnitBytes]byte
+			_, _ = sysio.ReadFileAt(s.fsys, f.Path, b[:], int64(i)*format.UnitBytes) // a failure reads as the end
+			unit = format.DecodeUnit(b[:])
+			return unit.Size == 0 || (int64(unit.Phy) >= s.lay.Log[0].Start && !unit.IsPreBlank())
+		}
+		first := max(int(offset)-int(f.Start/format.UnitBytes), 0)
+		i := first + sort.Search(count-first, func(i int) bool { return read(first + i) })
+		if i < count && read(i) && unit.Valid() {
+			return max(s.lastRecordFile-int64(unit.Phy)/s.FileBytes*s.FileBytes, 0)
+		}
+	}
+	return 0
 }
 
 // Inspect describes a store directory, or returns the *RefusedError that Open would. It is
@@ -70,6 +104,14 @@ func Inspect(fsys sysio.FS, c *config.Config) (Survey, error) {
 	}
 	for _, f := range lay.Log {
 		s.LogBytes += f.Size
+		var size [4]byte
+		if _, err := s.ReadAt(size[:], message.PhyOffset(f.Start)); err == nil && size != [4]byte{} {
+			s.lastRecordFile = f.Start
+		}
+	}
+	s.queueFiles = map[queueName][]datadir.DataFile{}
+	for _, q := range lay.Queues {
+		s.queueFiles[queueName{q.Topic, q.ID}] = q.Files
 	}
 	return s, nil
 }

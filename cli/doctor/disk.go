@@ -99,6 +99,9 @@ func (d *doctor) checkStore() (fileBytes int64) {
 	if (survey.ApacheRanLast || survey.FullScan != "") && survey.LogBytes > 0 {
 		d.checkStart(survey)
 	}
+	if survey.LogBytes > survey.FileBytes {
+		d.checkHolds(survey)
+	}
 	return survey.FileBytes
 }
 
