@@ -149,6 +149,8 @@ func AttributeChanges(list []string) (map[string]string, error) {
 			return nil, Usagef("the attribute %q contains a comma or an equals sign", key)
 		case value == "":
 			changes["-"+key] = ""
+		case key == ReserveTimeAttribute:
+			changes["+"+key] = ReserveHours(value)
 		default:
 			changes["+"+key] = value
 		}
@@ -186,6 +188,11 @@ func (c *Client) createTopic(ctx context.Context, topic string, o TopicOptions) 
 	}
 	if brokers = slices.DeleteFunc(brokers, func(b Server) bool { return configs[b] != nil }); len(brokers) == 0 {
 		return nil, false, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
+	}
+	for _, b := range brokers {
+		if _, err := c.CheckReserveTime(ctx, b, "", o.Attributes); err != nil {
+			return nil, false, err
+		}
 	}
 	existing, err := c.CheckSpreading(ctx, brokers[0].Cluster, topic)
 	if err != nil {
@@ -229,6 +236,8 @@ func AttributeDifference(from, to map[string]string) (list []string) {
 type TopicUpdate struct {
 	Brokers []Server // that have the topic
 	Shrinks bool     // consumers will no longer read some of its queues
+	// ShortensTo is 0, or the age in hours beyond which the topic's messages will be gone.
+	ShortensTo int64
 
 	client   *Client
 	requests map[Server]*wire.CreateTopicRequestHeader
@@ -259,6 +268,11 @@ func (c *Client) PlanTopicUpdate(ctx context.Context, topic string, o TopicOptio
 		if err := c.CheckResizing(ctx, b, *config, request.WriteQueueNums); err != nil {
 			return nil, err
 		}
+		hours, err := c.CheckReserveTime(ctx, b, config.Attributes[ReserveTimeAttribute], o.Attributes)
+		if err != nil {
+			return nil, err
+		}
+		u.ShortensTo = max(u.ShortensTo, hours)
 		u.requests[b] = request
 		u.Shrinks = u.Shrinks || request.ReadQueueNums < config.ReadQueueNums
 	}

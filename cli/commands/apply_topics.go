@@ -59,6 +59,9 @@ func (d *topicDefinition) normalize(name string) error {
 			"and not beside that field")
 	}
 	d.Type = strings.ToUpper(d.Type)
+	if value, ok := d.Attributes[admin.ReserveTimeAttribute]; ok {
+		d.Attributes[admin.ReserveTimeAttribute] = admin.ReserveHours(value)
+	}
 	_, err := attributeChanges(attribute.TopicSet(), false, nil, d.allAttributes())
 	for _, q := range d.Brokers {
 		err = cmp.Or(err, q.check())
@@ -253,6 +256,9 @@ func (p *apply) putTopic(ctx context.Context, b admin.Server, exists bool, old, 
 		return err
 	}
 	options := admin.TopicOptions{Attributes: admin.AttributeDifference(old.Attributes, next.Attributes)}
+	if _, err := p.CheckReserveTime(ctx, b, old.Attributes[admin.ReserveTimeAttribute], options.Attributes); err != nil {
+		return err
+	}
 	h, err := options.Request(next)
 	p.put("topic", next.TopicName, b, exists, changes, func() error {
 		_, err := p.Call(ctx, b, wire.RequestUpdateAndCreateTopic, h, nil)

@@ -196,6 +196,12 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 			return err
 		}
 	}
+	if plan.ShortensTo > 0 {
+		age := plural.Count(plan.ShortensTo, "hour")
+		if err := a.confirm("end the messages of topic %s after %s, consumed or not", topic, age); err != nil {
+			return err
+		}
+	}
 	err = plan.Apply(ctx)
 	return a.doneUnless(err, "updated", "topic", topic, plan.Brokers)
 }

@@ -89,7 +89,7 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	k.OK("acl grant fired topic:T --actions pub")
 	k.OK("group create G --orderly")
 	k.OK("quota set user:fired --produce-bytes 1000")
-	k.OK("topic create T -q 1 --attribute reserve.time=99")
+	k.OK("topic create T -q 1 --attribute reserve.time=49")
 	k.OK("config set fileReservedTime=720 --yes")
 
 	b := k.serve(k.prepare("b"))
@@ -98,7 +98,7 @@ func TestABrokerNameThatIsNewOrWasDownCatchesUp(t *testing.T) {
 	k.Is("quota list -b b", "subject", "User:fired")
 	k.Is("config get fileReservedTime", "value", "720 720")
 	b.CreateTopic("T", 2) // as mqadmin does, without the attributes
-	expectTopic(t, b, "T", "2 map[reserve.time:99]")
+	expectTopic(t, b, "T", "2 map[reserve.time:49]")
 	k.OK("topic create Old -q 1")
 	k.OK("produce Old -b b m")
 	k.Fails("user delete fired -b a --yes", "--broker does not apply")
@@ -291,7 +291,7 @@ func TestToolsMayRepeatAChangeAtEachMaster(t *testing.T) {
 	k := startBrokerNames(t)
 	a := k.serve(k.prepare("a"))
 	b := k.serve(k.prepare("b"))
-	k.OK("topic create T -q 1 --attribute reserve.time=99")
+	k.OK("topic create T -q 1 --attribute reserve.time=49")
 	k.createUser("u")
 	for _, line := range []string{"acl grant u topic:T --actions pub", "acl delete u --yes", "topic update T --attribute reserve.time=",
 		"group create G --attribute priority.factor=1", "group update G --attribute priority.factor=", "group delete G --yes"} {
@@ -332,7 +332,7 @@ func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
 	k.OK("acl grant admin topic:B topic:A --actions pub -b b")
 	k.OK("group update G --retries 3 -b b")
 	k.OK("topic create T -q 1 --attribute reserve.time=1")
-	k.OK("topic update T --attribute reserve.time=99 -b b")
+	k.OK("topic update T --attribute reserve.time=49 -b b")
 	k.kill(b)
 	k.Fails("user delete fired --yes", "has not reached a broker that is down: b")
 
@@ -356,7 +356,7 @@ func TestDifferencesBetweenExistingBrokersAreListed(t *testing.T) {
 	k.OK("cluster adopt a --yes")
 	k.OK("health --max-disk 100")
 	k.Is("user list -b b", "user", "admin hired")
-	expectTopic(t, a, "T", "2 map[reserve.time:99]")
+	expectTopic(t, a, "T", "2 map[reserve.time:49]")
 }
 
 func TestANewBrokerNameOpensTheUsersAfterTheSecretHasChanged(t *testing.T) {

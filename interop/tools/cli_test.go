@@ -317,7 +317,7 @@ func TestWriteQueuesAreCheckedAgainstTheCopiedTopic(t *testing.T) {
 func TestAnOrderedTopicSpreadsOnlyOnceItIsDrained(t *testing.T) {
 	t.Parallel()
 	c := interop.StartTwoBrokers(t)
-	c.OK("topic create T -q 1 -b p1 --type fifo --attribute reserve.time=99")
+	c.OK("topic create T -q 1 -b p1 --type fifo --attribute reserve.time=49")
 	interop.AwaitRoute(t, c.Namesrv, "T", map[string]int32{"p1": 6})
 	c.OK("produce T a b")
 	c.Becomes("topic describe T", "messages", "2")
@@ -328,7 +328,7 @@ func TestAnOrderedTopicSpreadsOnlyOnceItIsDrained(t *testing.T) {
 	c.Fails("topic create T", "group G has yet to consume 1 message on p1")
 	c.Is("consume T -g G", "body", "b")
 	c.Is("topic create T -q 2", "brokers", "[p2]")
-	c.Is("topic list -b p2", "readQueues,perm,attributes", "2,r,map[message.type:FIFO reserve.time:99]")
+	c.Is("topic list -b p2", "readQueues,perm,attributes", "2,r,map[message.type:FIFO reserve.time:49]")
 }
 
 func TestALiteTopicSpreadsOnlyOnceBothKindsOfGroupsHaveDrainedIt(t *testing.T) {

@@ -122,6 +122,9 @@ func (r *changeRun) updateTopic(ctx context.Context) error {
 	if plan.Shrinks {
 		action += fmt.Sprintf(", and so hide the messages in queue %d and above from consumers", o.Queues)
 	}
+	if plan.ShortensTo > 0 {
+		action += fmt.Sprintf(", and so end its messages after %d h, consumed or not", plan.ShortensTo)
+	}
 	if err := r.confirm(action); err != nil {
 		return err
 	}

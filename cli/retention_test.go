@@ -1,0 +1,107 @@
+package cli
+
+import (
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// run runs a command against the server, and returns its exit code and all that it prints.
+func (s *testServer) run(line string) (code int, output string) {
+	var out strings.Builder
+	code = Main("", append(strings.Fields(line), "-n", s.nameServer), &out, &out)
+	return code, out.String()
+}
+
+func (s *testServer) expect(line string, wantCode int, wantText string) {
+	s.t.Helper()
+	if code, output := s.run(line); code != wantCode || !strings.Contains(output, wantText) {
+		s.t.Errorf("%s: exit code %d, want %d and %q in:\n%s", line, code, wantCode, wantText, output)
+	}
+}
+
+func writeDefinitions(t *testing.T, text string) string {
+	path := filepath.Join(t.TempDir(), "definitions.yaml")
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestReserveTimeThatCannotBeKeptIsRefused(t *testing.T) {
+	s := startServer(t)
+	s.expect("topic create audit --attribute reserve.time=720", exit.Failed, "set peregrine.tier to a directory")
+	s.expect("topic describe audit", exit.Failed, "audit")
+	s.expect("topic create audit --attribute reserve.time=2d", exit.OK, "created")
+	s.expect("topic describe audit", exit.OK, "reserve.time=48")
+	s.expect("topic update audit --attribute reserve.time=30d --yes", exit.Failed, "deletes all messages after 72 hours")
+	s.expect("apply --dry-run -f "+writeDefinitions(t, "topics: {audit: {attributes: {reserve.time: 30d}}}"), exit.Failed, "cannot be kept")
+
+	// mqadmin sends this request.
+	s.call(wire.RequestUpdateAndCreateTopic, &wire.CreateTopicRequestHeader{Topic: "audit", DefaultTopic: wire.AutoCreateTopic,
+		ReadQueueNums: 8, WriteQueueNums: 8, Perm: 6, TopicFilterType: wire.TopicFilterSingleTag, Attributes: new("+reserve.time=720")}, "")
+	_, output := s.run("health")
+	if want := "the reserve.time of audit is longer than fileReservedTime"; !strings.Contains(output, want) {
+		t.Errorf("health prints no %q:\n%s", want, output)
+	}
+	s.expect("topic update audit --perm r", exit.OK, "updated")
+}
+
+func TestShorterReserveTimeIsAskedFor(t *testing.T) {
+	s := startServer(t, "peregrine.tier="+t.TempDir())
+	s.expect("topic create audit --attribute reserve.time=30d", exit.OK, "created")
+	s.expect("apply -f "+writeDefinitions(t, "topics: {audit: {attributes: {reserve.time: 30d}}}"), exit.OK, "no change")
+	s.expect("topic update audit --attribute reserve.time=31d", exit.OK, "updated")
+	s.expect("topic update audit --attribute reserve.time=1", exit.Failed, "end the messages of topic audit after 1 hour")
+	s.expect("topic update audit --attribute reserve.time=", exit.Failed, "after 72 hours")
+	s.expect("topic update audit --attribute reserve.time=1 --yes", exit.OK, "updated")
+}
+
+func TestOperatorHearsWhoHoldsTheLog(t *testing.T) {
+	s := startServer(t, "mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "fileReservedTime=0", "cleanResourceInterval=100",
+		"diskMaxUsedSpaceRatio=95", "diskSpaceCleanForciblyRatio=100", "diskSpaceWarningLevelRatio=100")
+	s.expect("topic create orders -q 1", exit.OK, "")
+	s.expect("group create billing", exit.OK, "")
+	s.expect("group seek billing orders --to end --yes", exit.OK, "")
+	s.expect("produce orders --count 4 "+strings.Repeat("x", 30_000), exit.OK, "")
+	s.expect("consume orders --count 1", exit.OK, "")
+
+	const hold = "group billing holds 0.1 MiB of the log, beginning with a message of topic orders; its oldest messages have expired"
+	healthNames := func() bool {
+		_, output := s.run("health --max-disk 100")
+		return strings.Contains(output, hold)
+	}
+	testutil.Eventually(t, "the warning of health", healthNames)
+	s.expect("health --max-disk 100", exit.OK, "WARN")
+	_, why := s.run("group why billing --json")
+	for path, want := range map[string]string{
+		"/api/overview": hold,
+		"/metrics":      `peregrine_retention_held_bytes{group="billing",kind="unconsumed"} 12`,
+	} {
+		if body := s.fetch(path); !strings.Contains(body, want) {
+			t.Errorf("%s lacks %q", path, want)
+		}
+	}
+	if !strings.Contains(why, hold) {
+		t.Errorf("group why prints no %q:\n%s", hold, why)
+	}
+
+	s.expect("group seek billing orders --to end --yes", exit.OK, "")
+	testutil.Eventually(t, "the end of the warning", func() bool { return !healthNames() })
+}
+
+func (s *testServer) fetch(path string) string {
+	response, err := http.Get(s.url + path)
+	s.check(err)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
+	s.check(err)
+	return string(body)
+}
