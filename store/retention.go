@@ -148,7 +148,11 @@ func (c *cleaner) pass() {
 	defer c.passMu.Unlock()
 	c.counts.passes.Add(1)
 	c.freeUnmapped()
-	c.refreshOwed()
+	// A pass that deletes makes its own survey, and a second survey would double its cost.
+	lastSurvey := c.owed.Load()
+	if c.isHeld.Load() {
+		c.refreshOwed()
+	}
 	now := time.UnixMilli(int64(c.s.log.Now()))
 	due := c.set().Hours[now.Hour()] || c.s.shortOfSpace.Load() || c.isHeld.Load()
 	if c.manual.Load() > 0 {
@@ -158,6 +162,9 @@ func (c *cleaner) pass() {
 	disk := c.disk()
 	if due || !disk.known || disk.pct > c.set().UsedPct || disk.forceRoom < 0 {
 		c.deleteExpired(now)
+	}
+	if c.owed.Load() == lastSurvey {
+		c.refreshOwed()
 	}
 	c.trim()
 }
@@ -223,8 +230,8 @@ func (c *cleaner) deleteExpired(now time.Time) {
 		if !v.mayGo || c.s.awaitsUpload(f.End, v.isUrgent) {
 			break
 		}
-		// Ask before the queues are synced, because a group can hold the file for days.
-		if isHeld = c.keepsUnconsumed(f, v); isHeld {
+		// A group can hold the file for days, so do not sync the queues for each new look at it.
+		if isHeld = c.isHeld.Load() && c.keepsUnconsumed(f, v); isHeld {
 			break
 		}
 		if durableEnd < 0 {
