@@ -166,19 +166,52 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 	})
 }
 
-// Shortening a level applies to pending messages at once. Messages at a removed level are kept.
-func TestChangedLevels(t *testing.T) {
+func TestWaitingMessagesComeAfterTheShorterOfTwoDelays(t *testing.T) {
+	for _, c := range []struct {
+		levels     string
+		downtime   time.Duration
+		want       time.Duration // after the send
+		isReported bool
+	}{
+		{"20m", time.Second, 20 * time.Minute, true},
+		{"20m", 15 * time.Minute, 20 * time.Minute, true},
+		{"40m", time.Second, 30 * time.Minute, true},
+		{"30m", time.Second, 30 * time.Minute, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			disk := faultfs.New()
+			b := start(t, disk, options{levels: "30m"})
+			began := time.Now()
+			b.send(1, "first")
+			time.Sleep(time.Minute)
+			b.send(1, "second")
+			synctest.Wait()
+			b.stop()
+			time.Sleep(c.downtime)
+			b = start(t, disk, options{levels: c.levels})
+			defer b.stop()
+			for i, want := range []string{"[]", "[first]", "[first]", "[first second]"} {
+				after := c.want + []time.Duration{-time.Millisecond, 0, time.Minute - time.Millisecond, time.Minute}[i]
+				time.Sleep(time.Until(began.Add(after)))
+				if got, _ := b.arrived(1); fmt.Sprint(got) != want {
+					t.Errorf("%+v: after %v, %v have arrived, want %s", c, after, got, want)
+				}
+			}
+			if n := b.log.Count("messageDelayLevel has changed"); n > 1 || (n == 1) != c.isReported {
+				t.Errorf("%+v: the change was logged %d times", c, n)
+			}
+		})
+	}
+}
+
+func TestMessagesOfARemovedLevelAreKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
 		b := start(t, disk, options{levels: "1h 1h 1h"})
-		b.send(1, "long")
 		b.send(3, "gone")
 		synctest.Wait()
 		b.stop()
 		b = start(t, disk, options{levels: "5s 10s"})
-		if got, _ := b.arrived(1); fmt.Sprint(got) != "[long]" {
-			t.Errorf("the shorter level has %v", got)
-		}
 		if b.log.Count("not in messageDelayLevel") == 0 {
 			t.Error("the removed level was not logged")
 		}

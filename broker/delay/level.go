@@ -40,6 +40,10 @@ type level struct {
 	// hasLostAtStart means that the saved offset lies before the queue, and that nothing shows yet
 	// that the offset was out of date; see correct.
 	hasLostAtStart bool
+	// hasCompared is set once a record has been compared with the level's delay. If they differ, the
+	// units before changedBelow may have a time from another messageDelayLevel.
+	hasCompared  bool
+	changedBelow message.QueueOffset
 	// After the clock was set back, the units before heldBelow are delivered by heldUntil.
 	heldBelow message.QueueOffset
 	heldUntil time.Time
@@ -210,12 +214,13 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 	due = message.Millis(u.Tags)
 	now := l.s.opts.Now()
 
-	// There are two exceptions. The unit may hold a tag hash, or the address of an unreadable ext
-	// unit; taken for a time, either would make the message early. Or the time is more than a full
-	// delay away, and the record must tell whether the level or the clock has changed.
+	// There are exceptions. The unit may hold a tag hash, or the address of an unreadable ext unit;
+	// taken for a time, either would make the message early. Or the time is more than a full delay
+	// away, and the record must tell whether the level or the clock has changed. The first record
+	// after a start also shows a smaller change of the level.
 	noTime := due <= math.MaxInt32
 	tooFar := due > now+l.wait && l.next >= l.heldBelow
-	if noTime || tooFar {
+	if noTime || tooFar || !l.hasCompared || l.next < l.changedBelow {
 		var v message.View
 		l.record, err = q.ReadRecord(l.record[:0], l.next, *u, &v)
 		if IsLost(err) {
@@ -223,17 +228,18 @@ func (l *level) dueTime(q *store.Queue, u *store.Unit) (due message.Millis, slee
 		} else if err != nil {
 			return 0, 0, err
 		}
-		if noTime {
-			due = message.Millis(l.s.opts.Levels.TagsCode(&v))
+		l.hasCompared = true
+		configured := message.Millis(l.s.opts.Levels.TagsCode(&v))
+		if !noTime && due != configured && l.next >= l.changedBelow {
+			l.changedBelow = q.Max()
+			l.warn("messageDelayLevel has changed for waiting messages; they come after the shorter of the two delays",
+				"oldDelayMs", due-v.StoreTimestamp, "newDelayMs", l.wait)
 		}
-		switch {
-		case due <= now+l.wait || l.next < l.heldBelow:
-			// The time from the record is plausible, or the change of the clock is already known.
-		case v.StoreTimestamp <= now:
-			// The record's store time is not in the future, so the clock is right, and the level's
-			// delay has been shortened since the send. Deliver the message now.
-			return now, 0, nil
-		default:
+		// The shorter delay also keeps the old messages from holding up the new messages.
+		if noTime || configured < due {
+			due = configured
+		}
+		if due > now+l.wait && l.next >= l.heldBelow {
 			// The clock was set back. Apache RocketMQ delivers at once; here the queued messages
 			// wait for at most one full delay from now.
 			l.heldBelow = q.Max()
