@@ -182,6 +182,9 @@ func (b *Batch) validateFeatures(req *Request) *wire.Error {
 	if props.neededType() != "" && b.s.topics.AdoptsType(send.topic) {
 		return ErrTopicNotReady
 	}
+	if props.timed && props.mayBeServed {
+		props.dropServedTimes(h.Properties, b.s.store.Now())
+	}
 	if props.wantsReply {
 		b.nameRequester(req)
 	}

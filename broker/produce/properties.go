@@ -19,7 +19,7 @@ type sendProperties struct {
 	badLevel     bool   // DELAY is not a number
 	timed        bool   // a timer property is set; a delay level overrides it
 	ordered      bool   // __SHARDINGKEY is set
-	wasTimer     bool   // TIMER_OUT_MS is set: a client forwards a delivered timer message
+	mayBeServed  bool   // the timer properties may be left from an earlier delivery; see dropServedTimes
 	inner        bool   // INNER_NUM is set: only a broker may pack messages into one
 	lite         bool   // __LITE_TOPIC is set
 	wantsReply   bool   // REPLY_TO_CLIENT is set
@@ -42,7 +42,19 @@ type sendProperties struct {
 }
 
 // isTimer reports whether the timer properties apply (HookUtils.checkIfTimerMessage).
-func (p *sendProperties) isTimer() bool { return p.timed && p.level <= 0 && !p.wasTimer }
+func (p *sendProperties) isTimer() bool { return p.timed && p.level <= 0 }
+
+// dropServedTimes decides whether a message that a consumer sends again asks for a new time. If it
+// does, that time also overrides a delay level, because a delivered message keeps its old level.
+//
+// hot: 0 allocs on success.
+func (p *sendProperties) dropServedTimes(text []byte, now message.Millis) {
+	due, ok := timer.Requested(text, now)
+	p.timed = !ok || due > now
+	if p.timed {
+		p.level = 0
+	}
+}
 
 func (p *sendProperties) neededType() string { return topics.NeededType(p.lite, p.priority >= 0) }
 
@@ -173,8 +185,12 @@ func (p *sendProperties) note(name, value []byte) {
 		}
 	case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs:
 		p.timed = true
-	case message.PropertyTimerOutMs:
-		p.wasTimer = true
+	case message.PropertyStartDeliverTime:
+		// Apache RocketMQ ignores this property, so an old message can have it without TIMER_OUT_MS.
+		p.timed = true
+		p.mayBeServed = true
+	case message.PropertyTimerOutMs, message.PropertyRealTopic:
+		p.mayBeServed = true
 	case message.PropertyTransactionID:
 		// The Java client adds this property to a Message once its transaction has begun. So the
 		// application is sending that Message again on purpose, which is not a retry.

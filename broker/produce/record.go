@@ -144,8 +144,15 @@ func (b *Batch) checkElement(req *Request, index int, e *message.BatchElement) *
 	if err := checkGrowth(e.Properties, props.extraGrowth()); err != nil {
 		return err
 	}
-	// DELAY, TIMER_* and TRAN_MSG have no effect in a message of a batch, as in Apache RocketMQ. A
-	// consumer that forwards its messages in batches still has those properties in them.
+	// The messages of a batch are stored together, so none can be delayed. But a consumer that
+	// forwards its messages in batches still has old delays in them, and TRAN_MSG. A delivered
+	// message with a delay level has REAL_TOPIC.
+	if props.timed {
+		props.dropServedTimes(e.Properties, b.s.store.Now())
+	}
+	if props.timed || (props.level > 0 && !props.mayBeServed) {
+		return errDelayedBatch
+	}
 	if props.inner {
 		return errInnerNum
 	}

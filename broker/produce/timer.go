@@ -19,7 +19,7 @@ import (
 var (
 	errTimersOff = wire.NewError(wire.ResponseSystemError, "timer messages are disabled on this broker: timerWheelEnable is false")
 	errBadTimer  = wire.NewError(wire.ResponseMessageIllegal,
-		"timer message illegal: TIMER_DELAY_SEC, TIMER_DELAY_MS or TIMER_DELIVER_MS is not a number")
+		"timer message illegal: TIMER_DELAY_SEC, TIMER_DELAY_MS, TIMER_DELIVER_MS or __STARTDELIVERTIME is not a number")
 	errTimersFull = wire.NewError(wire.ResponseServiceNotAvailable,
 		"service not available now: pending timer messages fill half of the disk; wait for their delivery or add space")
 	errPastRecall = wire.NewError(wire.ResponseMessageIllegal, "timer message illegal: TIMER_DEL_UNIQKEY needs a time in the future")

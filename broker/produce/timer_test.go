@@ -17,18 +17,78 @@ import (
 	"peregrine/wire"
 )
 
+// These are the properties of messages that were sent at 1002 and delivered at 3002.
+const (
+	servedDelay = "TIMER_DELAY_SEC=2;TIMER_ENQUEUE_MS=1003;TIMER_OUT_MS=3001;REAL_TOPIC=T;"
+	servedTime  = "TIMER_DELIVER_MS=3002;TIMER_ENQUEUE_MS=1003;TIMER_OUT_MS=3001;REAL_TOPIC=T;"
+)
+
+func TestANewTimeRemovesTheServedDelay(t *testing.T) {
+	s, _ := open(t)
+	r, _, err := s.NewBatch().Send(request("T", servedDelay+"TIMER_DELAY_MS=7000;"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	m := &r.Records[0]
+	if property(m, "TIMER_DELAY_SEC") != "" || property(m, "TIMER_DELAY_MS") != "7000" {
+		t.Errorf("stored with %q", m.Properties)
+	}
+}
+
+func TestABatchRejectsOnlyNewDelays(t *testing.T) {
+	s, _ := open(t)
+	for properties, want := range map[string]*wire.Error{
+		"DELAY=3;":           errDelayedBatch,
+		"TIMER_DELAY_SEC=5;": errDelayedBatch,
+		fmt.Sprintf("__STARTDELIVERTIME=%d;", now()+3600_000): errDelayedBatch,
+		servedDelay + "TIMER_DELAY_SEC=5;":                    errDelayedBatch,
+
+		"DELAY=0;":              nil,
+		"DELAY=3;REAL_TOPIC=T;": nil,
+		"__STARTDELIVERTIME=1;": nil,
+		"TIMER_DELIVER_MS=1;":   nil,
+		servedDelay:             nil,
+		servedTime:              nil,
+	} {
+		batch := request("T", "", asBatch)
+		batch.Body = message.AppendBatchElement(batch.Body, 0, []byte("m"), request("T", properties).Header.Properties)
+		if _, _, err := s.NewBatch().Send(batch); err != want {
+			t.Errorf("%s: the error is %v, want %v", properties, err, want)
+		}
+	}
+}
+
 func TestTimerRules(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := open(t)
 		b, start := s.NewBatch(), int64(now())
 		for properties, delay := range map[string]int64{ // 0: an ordinary message
-			"TIMER_DELAY_SEC=2;TIMER_DELAY_MS=5;":                    2000,
-			"TIMER_DELAY_MS=5;TIMER_DELIVER_MS=x;":                   5,
-			"TIMER_DELAY_SEC=259200;TIMER_ROLL_TIMES=9;":             259200_000,
-			fmt.Sprintf("TIMER_DELIVER_MS=%d;", start+1234):          1234,
-			fmt.Sprintf("TIMER_DELIVER_MS=%d;", start):               0,
-			"TIMER_DELAY_SEC=-9223372036854775807;":                  0,
-			"TIMER_DELAY_SEC=2;TIMER_OUT_MS=5;REAL_TOPIC=forwarded;": 0,
+			"TIMER_DELAY_SEC=2;TIMER_DELAY_MS=5;":                      2000,
+			"TIMER_DELAY_MS=5;TIMER_DELIVER_MS=x;":                     5,
+			"TIMER_DELAY_SEC=259200;TIMER_ROLL_TIMES=9;":               259200_000,
+			fmt.Sprintf("TIMER_DELIVER_MS=%d;", start+1234):            1234,
+			fmt.Sprintf("TIMER_DELIVER_MS=%d;", start):                 0,
+			"TIMER_DELAY_SEC=-9223372036854775807;":                    0,
+			"TIMER_DELAY_SEC=2;TIMER_OUT_MS=5;REAL_TOPIC=forwarded;":   0,
+			fmt.Sprintf("__STARTDELIVERTIME=%d;", start+1234):          1234,
+			fmt.Sprintf("__STARTDELIVERTIME=%d;", start):               0,
+			fmt.Sprintf("TRAN_MSG=true;__STARTDELIVERTIME=%d;", start): 0,
+
+			// A consumer passes a message on, or sends it again with a new time.
+			servedDelay:                                                   0,
+			servedDelay + "TIMER_DELAY_SEC=3;":                            3000,
+			servedDelay + "TIMER_DELAY_SEC=1;":                            1000,
+			servedDelay + "TIMER_DELAY_MS=7;":                             7,
+			servedDelay + fmt.Sprintf("TIMER_DELIVER_MS=%d;", start+1234): 1234,
+			servedTime: 0,
+			servedTime + fmt.Sprintf("TIMER_DELIVER_MS=%d;", start+1234):   1234,
+			servedTime + fmt.Sprintf("__STARTDELIVERTIME=%d;", start+1234): 1234,
+			servedTime + "TIMER_DELAY_SEC=3;":                              3000,
+			"DELAY=3;REAL_TOPIC=T;TIMER_DELAY_SEC=2;":                      2000,
+
+			// Apache RocketMQ has delivered these, the first before its time.
+			fmt.Sprintf("TIMER_DELIVER_MS=%d;TIMER_OUT_MS=%d;", start+500, start): 0,
+			"TIMER_DELAY_SEC=259200;TIMER_ENQUEUE_MS=1000;TIMER_OUT_MS=9000;":     0,
 		} {
 			r, _, err := b.Send(request("T", properties))
 			if err != nil {
@@ -37,7 +97,7 @@ func TestTimerRules(t *testing.T) {
 			m := &r.Records[0]
 			if timed := string(m.Topic) == message.TimerTopic; timed != (delay > 0) || timed != (len(r.RecallHandle) > 0) {
 				t.Errorf("%s: stored in %s with handle %q", properties, m.Topic, r.RecallHandle)
-			} else if timed && (property(m, "TIMER_OUT_MS") != fmt.Sprint(start+delay-1) || property(m, "TIMER_ROLL_TIMES") != "") {
+			} else if timed && (property(m, "TIMER_OUT_MS") != fmt.Sprint(start+delay-1) || property(m, "TIMER_ROLL_TIMES")+property(m, "DELAY") != "") {
 				t.Errorf("%s: stored with %q", properties, m.Properties)
 			}
 			b.Reset()

@@ -50,6 +50,10 @@ func dueOf(slot message.Millis) message.Millis {
 	return slot + 1
 }
 
+// appendTimeMax is how long a send may have taken from Requested to its append, for isServed to
+// recognize its delay. After a longer stall, a message that is passed on is delayed once more.
+const appendTimeMax = 100
+
 // timeMax is the largest time or delay that is taken from a property. It is small enough that a
 // delay in seconds can be converted to ms and added to the present without an overflow.
 const timeMax = math.MaxInt64 / 4000
@@ -62,22 +66,63 @@ func parseTime(text []byte) (_ message.Millis, ok bool) {
 	return message.Millis(min(max(n, -timeMax), timeMax)), err == nil
 }
 
+// timeProperties are the properties with which a send asks for a time, in Apache RocketMQ's order
+// of precedence. The last one comes from the clients of Alibaba Cloud, and Apache ignores it.
+var timeProperties = [...]struct {
+	name string
+	unit message.Millis // of a delay; 0 for a point in time
+}{
+	{message.PropertyTimerDelaySec, 1000}, {message.PropertyTimerDelayMs, 1},
+	{message.PropertyTimerDeliverMs, 0}, {message.PropertyStartDeliverTime, 0},
+}
+
 // Requested returns the delivery time that the properties of a send ask for
-// (HookUtils.transformTimerMessage). ok is false if the deciding property is not a number.
+// (HookUtils.transformTimerMessage), or 0. It passes over a point in time that is not after now,
+// and over what is left from an earlier delivery. ok is false if the deciding property is not a
+// number.
 //
 // hot: 0 allocs on success.
 func Requested(properties []byte, now message.Millis) (due message.Millis, ok bool) {
-	// A message may have several of these properties. The order of precedence is Apache's.
-	if text, found := message.GetProperty(properties, message.PropertyTimerDelaySec); found {
-		seconds, ok := parseTime(text)
-		return now + seconds*1000, ok
+	slot, _ := message.GetProperty(properties, message.PropertyTimerOutMs)
+	stored, _ := message.GetProperty(properties, message.PropertyTimerEnqueueMs)
+	for _, p := range timeProperties {
+		text, found := message.GetProperty(properties, p.name)
+		if !found || isServed(text, p.unit, slot, stored) {
+			continue
+		}
+		n, ok := parseTime(text)
+		if p.unit > 0 {
+			return now + n*p.unit, ok
+		}
+		if !ok || n > now {
+			return n, ok
+		}
 	}
-	if text, found := message.GetProperty(properties, message.PropertyTimerDelayMs); found {
-		ms, ok := parseTime(text)
-		return now + ms, ok
+	return 0, true
+}
+
+// isServed reports whether a value of one of the timeProperties is left from an earlier delivery,
+// given that delivery's TIMER_OUT_MS and TIMER_ENQUEUE_MS. A consumer that sends a received message
+// again sends all its properties, whether it only passes the message on or has set a new time.
+//
+// hot: 0 allocs, unless a value is not a number.
+func isServed(value []byte, unit message.Millis, slotText, storedText []byte) bool {
+	if slotText == nil {
+		return false
 	}
-	text, _ := message.GetProperty(properties, message.PropertyTimerDeliverMs)
-	return parseTime(text)
+	n, _ := parseTime(value)
+	slot, _ := parseTime(slotText)
+	if unit == 0 {
+		return n <= dueOf(slot)
+	}
+	// Apache RocketMQ rounds both times, and moves TIMER_ENQUEUE_MS when it rolls a timer. So its
+	// properties do not show which delay was served.
+	if storedText == nil || slot%apacheSlotMin == 0 {
+		return true
+	}
+	stored, _ := parseTime(storedText)
+	excess := stored + n*unit - slot
+	return 0 <= excess && excess <= appendTimeMax
 }
 
 // Divert readdresses r to the timer topic and returns the time for its Handle. p holds r's
@@ -86,6 +131,15 @@ func Requested(properties []byte, now message.Millis) (due message.Millis, ok bo
 //
 // hot: 0 allocs when dst has capacity.
 func Divert(r *message.Record, due message.Millis, p *message.PropertyMap, dst []byte) (_ []byte, handleTime message.Millis) {
+	// Remove what an earlier delivery has left. Beside the new TIMER_OUT_MS, an old delay would look
+	// like a new request when a consumer passes the message on.
+	slot, stored := p.Get(message.PropertyTimerOutMs), p.Get(message.PropertyTimerEnqueueMs)
+	for _, property := range timeProperties {
+		if isServed(p.Get(property.name), property.unit, slot, stored) {
+			p.Delete(property.name)
+		}
+	}
+	p.Delete(message.PropertyDelay)
 	return divert(r, slotOf(due), p, dst), slotOf(due) + 1
 }
 
