@@ -52,9 +52,6 @@ type Request struct {
 	// Probe makes it a notification, which only reports whether there is a message. It ignores
 	// Count, Invisible, FromMin, AttemptsMax and Owner.
 	Probe bool
-	// GetsDigests says that the front end sends a digest of each body. A body that may have come
-	// from the disk is then always validated, or the digest would vouch for corrupt bytes.
-	GetsDigests bool
 	// QuotaBytes, if not 0, limits the size of a result with more than one message.
 	QuotaBytes int
 	// RoomBytes, if not 0, limits the size of any result; see Poll.NeedsRoom.

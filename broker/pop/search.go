@@ -118,7 +118,6 @@ func (p *search) beginRun() {
 		p.consumer.Filter = tags
 	}
 	p.res.views.Mode = p.mode
-	p.res.views.ValidatesLarge = p.r.GetsDigests
 	p.res.views.Reader.Consumer = &p.consumer
 }
 

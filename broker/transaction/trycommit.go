@@ -78,7 +78,7 @@ func (s *Service) readHotHalf(h *wire.EndTransactionRequestHeader, w *Scratch) b
 	if n == 0 || units[0].Hidden() || int64(units[0].Phy) != h.CommitLogOffset {
 		return false
 	}
-	if w.views.Message(halves, offset, units[0], &w.viewed) != nil {
+	if w.views.Message(halves, offset, units[0], &w.viewed) != nil || w.viewed.Load() != nil {
 		return false
 	}
 	w.half.View = w.viewed.View

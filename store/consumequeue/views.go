@@ -13,9 +13,8 @@ import (
 // records, and owns the memory behind them until Release:
 //
 //   - A record that is in the hot window and in the page cache is viewed in the log's mapping,
-//     whose file Views pins. The body of a recent record is not touched. An older record is
-//     validated in the mapping if it is likely to have come from the disk; see
-//     CommitLog.NeedsValidation. Message also validates any other small record that is not recent.
+//     whose file Views pins. The body of a recent record is not touched. Any other record is
+//     validated in the mapping, because it may have come from the disk; see needsValidation.
 //   - Any other record is read into a pooled buffer and validated there, which only a Blocking
 //     read does. So is a message that has no record of its own, such as one of a batch.
 //
@@ -27,9 +26,6 @@ type Views struct {
 	Mode ReadMode
 	// Reader takes batch records apart. Its Consumer, if set, has old records fetched ahead.
 	Reader MessageReader
-	// ValidatesLarge extends the validation by Message to large records that are not recent. It is
-	// not the default, because it costs about a third more CPU for a backlog in the page cache.
-	ValidatesLarge bool
 
 	pins     commitlog.Pins
 	buffers  []*buffer.Buffer
@@ -55,13 +51,13 @@ type Viewed struct {
 // The errors are those of Consumer.ReadRecord. In NonBlocking mode the only error is ErrWouldBlock,
 // and u must come from a NonBlocking cursor.
 //
-// hot: 0 allocs, no locks; does not touch the record in NonBlocking mode
+// hot: 0 allocs, no locks; does not touch a recent record in NonBlocking mode
 func (b *Views) Record(q *Queue, offset message.QueueOffset, u format.Unit) ([]byte, error) {
 	if err := b.beginRead(q, offset, u); err != nil {
 		return nil, err
 	}
 	// The units of a NonBlocking cursor were written by this process, so they need no check.
-	needsCheck := b.Mode == Blocking || q.table.log.NeedsValidation(u.Phy)
+	needsCheck := b.Mode == Blocking || q.needsValidation(u)
 	if record := b.mapped(q, offset, u); record != nil && (!needsCheck || q.isIntact(record, offset, u, &b.header)) {
 		return record, nil
 	}
@@ -127,13 +123,13 @@ func (b *Views) viewMapped(q *Queue, offset message.QueueOffset, u format.Unit, 
 		return false
 	}
 	isLarge := int(u.Size) > wholeReadBytesMax
-	isOld := u.Phy < log.RecentStart()
-	validatesNow := log.NeedsValidation(u.Phy) || (isOld && !isLarge)
+	mayBeCorrupt := q.needsValidation(u)
+	validatesNow := log.NeedsValidation(u.Phy) || (mayBeCorrupt && !isLarge)
 	if validatesNow && log.Validate(record, &m.View, u.Phy) != nil {
 		return false
 	}
 	m.Record = record
-	if isOld && !validatesNow && b.ValidatesLarge {
+	if mayBeCorrupt && !validatesNow {
 		// Leave the validation to Load, because a filter may yet reject the message.
 		m.queue = q
 		m.offset = offset
@@ -256,8 +252,14 @@ func (q *Queue) isInLog(offset message.QueueOffset, u format.Unit) bool {
 // isIntact parses a mapped record into v, and reports whether it can be delivered as it is. If not,
 // Queue.ReadRecord finds out what is special about it, and reports any corruption.
 func (q *Queue) isIntact(record []byte, offset message.QueueOffset, u format.Unit, v *message.View) bool {
-	log := q.table.log
-	return q.parseOwn(record, offset, u, v) && (!log.NeedsValidation(u.Phy) || log.Validate(record, v, u.Phy) == nil)
+	return q.parseOwn(record, offset, u, v) && (!q.needsValidation(u) || q.table.log.Validate(record, v, u.Phy) == nil)
+}
+
+// needsValidation reports whether the mapped record of u can differ from what this process has
+// written. That is so for every record that is not recent: the kernel may have evicted it unseen,
+// and another program, such as a backup, may have read it from a faulty disk again.
+func (q *Queue) needsValidation(u format.Unit) bool {
+	return u.Phy < q.table.log.RecentStart() || q.table.log.NeedsValidation(u.Phy)
 }
 
 // parseOwn parses record into v, and reports whether it is the live record of u, the unit at

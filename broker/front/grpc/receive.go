@@ -107,7 +107,7 @@ func (c *call) checkReceive(r *receiveRequest) (request pop.Request, err error) 
 		return request, err
 	}
 	request = pop.Request{Group: group, Topic: topic, QueueID: pop.AnyQueue, Count: int(min(r.batchSize, pop.CountMax)),
-		Invisible: r.invisible.asDuration(), AttemptID: string(r.attemptID), GetsDigests: true, FromCreation: true}
+		Invisible: r.invisible.asDuration(), AttemptID: string(r.attemptID), FromCreation: true}
 	cfg := c.conn.server.Config.Get()
 	r.autoRenew = r.autoRenew && cfg.EnableProxyAutoRenew
 	if r.autoRenew {

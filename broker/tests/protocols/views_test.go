@@ -343,10 +343,6 @@ func TestRecordThatAnotherProgramHasReadIsValidated(t *testing.T) {
 			groups := 0
 			for protocol, open := range readers {
 				for _, sql := range []string{"", "n < 9"} {
-					isPlainPull := protocol == "pull" && sql == ""
-					if isPlainPull || (size > 8<<10 && !strings.HasPrefix(protocol, "gRPC")) {
-						continue // validating these would slow them down; see docs/runbooks/corrupt-records.md
-					}
 					groups++
 					what := fmt.Sprintf("%s with filter %q", protocol, sql)
 					open(b, fmt.Sprint("G", groups), sql).expect(t, what, [][]byte{bodies[0], bodies[2]})
