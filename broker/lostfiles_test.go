@@ -275,3 +275,42 @@ func TestInvalidConsumerOffsetsArePreserved(t *testing.T) {
 		}
 	}
 }
+
+// storeWithCopiedPop returns the disk of a stopped broker, on which an unacknowledged message exists
+// only as a copy, because its log file has expired.
+func storeWithCopiedPop(t *testing.T) *faultfs.FS {
+	disk := faultfs.New()
+	b := Start(t, OnDisk(disk), WithGRPC(), With(pendingSettings...), With("fileReservedTime=0"))
+	b.Admin.Put("T", "k=x")
+	b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x")
+	b.Admin.FillLog(b)
+	b.Store.SetShortOfSpace(true)
+	b.Persist()
+	b.AwaitRetention(1)
+	b.Shutdown()
+	return disk
+}
+
+func TestLostPopStateIsALossIfItLedToCopies(t *testing.T) {
+	t.Parallel()
+	const path = "/data/config/popState.bin"
+	for name, content := range map[string][]byte{"corrupt": []byte("not a snapshot"), "missing": nil} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			disk := storeWithCopiedPop(t)
+			b := Start(t, OnDisk(disk), With(pendingSettings...))
+			testutil.Equal(t, "losses with the intact file", len(b.Store.Losses().List()), 0)
+			b.Shutdown()
+
+			overwrite(t, disk, path, content)
+			for range 2 {
+				b.Restart(disk)
+				if losses := b.Store.Losses().List(); len(losses) != 1 || !strings.Contains(losses[0], "the POP state is lost") {
+					t.Errorf("the losses are %q", losses)
+				}
+			}
+			kept, _ := sysio.ReadFile(disk, path+".damaged")
+			testutil.Equal(t, "the file that is kept", string(kept), string(content))
+		})
+	}
+}

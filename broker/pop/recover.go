@@ -24,6 +24,9 @@ func (s *Service) Recover() error {
 		return err
 	}
 	t, complete := s.replay.finish()
+	if !complete && !s.replay.hasSnapshot {
+		s.reportUnknownCopies()
+	}
 	now := s.o.Store.Now()
 	s.each(func(sub *subscription) { sub.resume(t, now, complete && s.hasAllAcks()) })
 	imported, err := s.takeOver(now)
@@ -41,6 +44,16 @@ func (s *Service) Recover() error {
 	}
 	s.file.recovered = true
 	return nil
+}
+
+// reportUnknownCopies lists a loss if the log has messages that were copied out of expired files,
+// while the state that leads to them is gone. The groups resume at their offsets, but those
+// messages are no longer in their queues.
+func (s *Service) reportUnknownCopies() {
+	if q := s.CopyQueue(); q != nil && q.First() < q.Max() {
+		s.o.Store.Losses().Report(true, s.o.Logger.Error, "the POP state is lost, and with it unacknowledged messages of expired log files",
+			"file", s.file.path, "maxMessages", q.Max()-q.First(), "topic", q.Topic(), "queue", q.ID(), "from", q.First())
+	}
 }
 
 // RecoverAsSlave reports whether the snapshot was ahead of the log, which a new master has

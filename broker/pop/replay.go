@@ -23,7 +23,9 @@ type replay struct {
 
 	mu    sync.Mutex // guards the fields below; comes before the subscriptions' locks
 	trust trust
-	next  message.QueueOffset // of the first record that is not applied
+	// hasSnapshot is false if the snapshot was missing or corrupt.
+	hasSnapshot bool
+	next        message.QueueOffset // of the first record that is not applied
 	// positions has, for each subscription, the offset in the POP log before which the snapshot
 	// already contains its records.
 	positions map[subKey]message.QueueOffset
@@ -46,6 +48,7 @@ type replay struct {
 func (p *replay) load(f *snapshot) {
 	p.subs.each((*subscription).forget)
 	p.trust = f.trust
+	p.hasSnapshot = f.wrote > 0
 	p.next = f.position
 	p.from = f.wrote
 	p.at = f.wrote
@@ -126,8 +129,8 @@ func (p *replay) Apply(_ context.Context, r *statelog.Record) error {
 }
 
 // stopAtGap ends the replay at a missing or corrupt record of the POP log. The deliveries in memory
-// are then out of date in unknown ways, and the groups' saved offsets are the only safe place to
-// resume.
+// are then out of date in unknown ways, and the groups' saved offsets are the best place to
+// resume; see also reportUnknownCopies.
 func (p *replay) stopAtGap(cause error) {
 	p.s.o.Logger.Warn("the POP log is incomplete; acknowledged messages may be delivered again", "offset", int64(p.next), "err", cause)
 	p.hasGap.Store(true)

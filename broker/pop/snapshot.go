@@ -3,6 +3,7 @@ package pop
 import (
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"log/slog"
@@ -31,6 +32,8 @@ type snapshotFile struct {
 	// an older one never replaces a newer one. It comes before the subscriptions' locks.
 	mu     sync.Mutex
 	exists bool
+	// isCorrupt makes the next write keep the file under another name, like a table's file.
+	isCorrupt bool
 	// imported says how much of Apache RocketMQ's POP state had been taken over when the file was
 	// written.
 	imported     apachepop.Marks
@@ -41,8 +44,12 @@ type snapshotFile struct {
 	recovered bool // the state in memory is complete, and may replace the file
 }
 
-// read returns the snapshot. A missing or corrupt one is empty: the committed offsets are always a
-// safe place to resume, so neither is a reason not to start. It requires mu.
+// errNewerSnapshot stops the start. Taking the file for corrupt would lose what a newer release can
+// still read.
+var errNewerSnapshot = errors.New("a newer release of peregrine has written this file; start that release")
+
+// read returns the snapshot. A missing or corrupt one is empty, and no reason not to start: the
+// state is rebuilt from the POP log, or else Recover reports what is lost. It requires mu.
 func (file *snapshotFile) read(logger *slog.Logger) (*snapshot, error) {
 	file.imported = apachepop.Marks{}
 	data, err := sysio.ReadFile(file.fs, file.path)
@@ -54,7 +61,11 @@ func (file *snapshotFile) read(logger *slog.Logger) (*snapshot, error) {
 	file.exists = true
 
 	f, err := parseSnapshot(data)
+	if errors.Is(err, errNewerSnapshot) {
+		return nil, fmt.Errorf("%s: %w", file.path, err)
+	}
 	if err != nil {
+		file.isCorrupt = true
 		logger.Warn("state file is corrupt", "file", file.path,
 			"consequence", "acknowledged POP messages may be delivered again", "err", err)
 		return &snapshot{}, nil
@@ -65,6 +76,12 @@ func (file *snapshotFile) read(logger *slog.Logger) (*snapshot, error) {
 
 // write replaces the file. It requires mu.
 func (file *snapshotFile) write(f *snapshot) error {
+	if file.isCorrupt {
+		if err := sysio.IgnoreMissing(file.fs.Rename(file.path, file.path+".damaged")); err != nil {
+			return err
+		}
+		file.isCorrupt = false
+	}
 	if err := sysio.AtomicWriteFile(file.fs, file.path, f.encode(), false); err != nil {
 		return err
 	}
@@ -130,6 +147,9 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 
 	r := reader{rest: data[:end]}
 	version := r.byte()
+	if version > snapshotVersion {
+		return nil, errNewerSnapshot
+	}
 	r.require(version == snapshotVersion)
 	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: apachepop.Marks{}}
 	f.wrote = message.PhyOffset(r.number())
