@@ -216,8 +216,8 @@ func (l *checklist) checkKeys() {
 	for _, key := range strings.Fields("brokerClusterName mappedFileSizeCommitLog messageDelayLevel fileReservedTime") {
 		differs(CheckFailed, key)
 	}
-	for _, key := range strings.Fields("flushDiskType allAckInSyncStateSet minInSyncReplicas maxMessageSize timerMaxDelaySec " +
-		"autoCreateTopicEnable autoCreateSubscriptionGroup transactionTimeOut transactionCheckMax enableRetryTopicV2") {
+	for _, key := range strings.Fields("flushDiskType minInSyncReplicas maxMessageSize timerMaxDelaySec " +
+		"autoCreateTopicEnable autoCreateSubscriptionGroup transactionTimeOut enableRetryTopicV2") {
 		differs(CheckWarning, key)
 	}
 	if master.settings["brokerRole"] == config.SyncMaster && !master.hasController() {

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"time"
 
 	"peregrine/broker/tables/topics"
@@ -44,7 +45,8 @@ func transactionSettings(c *config.Config) transaction.Settings {
 	return transaction.Settings{
 		BrokerName: c.BrokerName, TimeOut: message.Millis(c.TransactionTimeOut),
 		Interval: time.Duration(c.TransactionCheckInterval) * time.Millisecond,
-		CheckMax: c.TransactionCheckMax, OpBytesMax: c.TransactionOpMsgMaxSize, OpInterval: message.Millis(c.TransactionOpBatchInterval),
+		CheckMax: cmp.Or(c.TransactionCheckMax, transaction.UsualChecks), KeepsAsking: c.TransactionCheckMax == config.Auto,
+		OpBytesMax: c.TransactionOpMsgMaxSize, OpInterval: message.Millis(c.TransactionOpBatchInterval),
 		ReservedTime: message.Millis(hours) * 3600_000,
 	}
 }

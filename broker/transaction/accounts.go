@@ -159,6 +159,7 @@ type discard struct {
 	owner   account.ID
 	decided bool
 	item    account.Item[identity]
+	late    lateChecks
 }
 
 func (d *discards) get(id identity) (decided, ok bool) {

@@ -58,7 +58,7 @@ func (s *Service) noteUnasked(h *half) {
 
 // checkInPlace sends a check that names m itself, and counts it in memory. After a restart, the
 // producer thus gets more checks than transactionCheckMax, and never fewer.
-func (r *round) checkInPlace(m *move) {
+func (r *round) checkInPlace(m *move) (counts bool) {
 	times, _ := m.checkTimes()
 	m.countCheck()
 	record := m.renewed()
@@ -68,11 +68,13 @@ func (r *round) checkInPlace(m *move) {
 	record.QueueOffset = m.QueueOffset
 	record.PhyOffset = m.PhyOffset
 	record.StoreHost = m.StoreHost
-	if r.sendCheck(&m.half, &record) {
+	counts = r.sendCheck(&m.half, &record)
+	if counts {
 		r.noteChecks(m.offset, times+1)
 	} else {
 		m.setCheckTimes(times)
 	}
+	return counts
 }
 
 // noteChecks remembers how many checks a half message has had. Without room for that, it is checked

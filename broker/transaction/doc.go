@@ -11,6 +11,7 @@
 //	end.go      END_TRANSACTION and RESUME_CHECK_HALF_MESSAGE
 //	round.go    one round of checks
 //	wait.go     transactions that cannot be checked yet
+//	late.go     checks of discarded transactions
 //	retain.go   what retention must keep, and reading from the tier
 //	check.go    CHECK_TRANSACTION_STATE
 //	list.go     LIST_TRANSACTIONS
@@ -30,6 +31,10 @@
 //
 // A transaction that is immune, has no producer to ask or has been checked before is not copied.
 // The progress stays at its half message, and the round goes on behind it.
+//
+// After its last usual check, a transaction is discarded: it is copied to
+// TRANS_CHECK_MAX_TIME_TOPIC, and holds neither the progress nor the log any more. Unless
+// transactionCheckMax is set, the checks then go on at growing intervals.
 //
 // # Decisions
 //

@@ -438,6 +438,7 @@ func (s *Service) reopen(m *half, id identity) (message.QueueOffset, *wire.Error
 	copied := store.Message{Record: m.renewed(), Account: s.ledger.discarded.ownerOf(id), Purpose: account.Checked}
 	copied.Topic = halfTopic
 	copied.QueueID = 0
+	copied.PreparedTransactionOffset = 0 // if m is the discarded record, it may name its half message
 	if rejection := s.append(&copied); rejection != nil {
 		return 0, rejection
 	}

@@ -7,6 +7,10 @@ import (
 	"peregrine/internal/shrink"
 )
 
+// UsualChecks is the number of checks before a discard if transactionCheckMax is not set. It is
+// Apache RocketMQ's default.
+const UsualChecks = 15
+
 const (
 	// prefetchedOffsetsMax is how far a round looks ahead for open half messages to read together.
 	prefetchedOffsetsMax = 16 << 10
@@ -29,13 +33,19 @@ const (
 	// 20,000.
 	opPendingBytesMax = 512 << 10
 
-	// recentMax is how many outcomes are remembered at least, at about 40 bytes each, and how many
-	// discarded transactions a start reads.
+	// recentMax is how many outcomes are remembered at least, at about 40 bytes each.
 	recentMax = 1 << 14
 
-	// discardsMax is how many discarded transactions are remembered, at about 130 bytes each. One
-	// that is forgotten must be resumed before it can end.
+	// discardsMax is how many discarded transactions are remembered, at about 160 bytes each. A
+	// transaction that is forgotten gets no more checks, and must be resumed before it can end.
 	discardsMax = 2 * recentMax
+
+	// The pause between two checks of a discarded transaction is its age divided by latePauseShare,
+	// and at most latePauseMax. A round makes up to lateChecksMax such checks, which the Java
+	// client's queue of 2,000 checks can take.
+	latePauseShare                = 4
+	latePauseMax   message.Millis = 3600_000
+	lateChecksMax                 = 1024
 
 	// An open transaction counts once more for each costBytes of its half message, since a round
 	// reads those. chargeBytes is the memory of its entry in Accounts.

@@ -94,7 +94,11 @@ type openHalf struct {
 func (s *Service) recoverDiscards() {
 	l := s.ledger
 	if q := s.o.Store.LookupQueue(discardTopic, 0); q != nil {
-		_ = s.eachRecord(q, q.Max()-recentMax, func(h *half) { l.discarded.put(h.identity(), false) })
+		_ = s.eachRecord(q, q.Max()-discardsMax, func(h *half) {
+			id := h.identity()
+			l.discarded.put(id, false)
+			l.discarded.keepAsking(id, h, h.PreparedTransactionOffset)
+		})
 	}
 
 	// Read all the decisions of discarded transactions: if a discard were remembered without its

@@ -73,6 +73,7 @@ func (s *Service) Round() (again bool) {
 	if ok := r.prepare(); !ok {
 		return false
 	}
+	r.askAboutDiscards()
 	reached := r.run()
 	progress := min(reached, s.cycle.firstWaiting)
 	opProgress := r.ops.doneBelow(progress, r.opBegin)
@@ -329,6 +330,9 @@ func (r *round) visit() bool {
 		// are kept.
 		m.kind = moveDiscard
 		m.record = m.discarded()
+		if r.settings.Load().KeepsAsking {
+			m.record.PreparedTransactionOffset = m.PhyOffset // for recoverDiscards
+		}
 	case known && own && age <= immunity:
 		// The message sets its own immunity, which has not ended. That can take long, so the round
 		// leaves the message waiting and goes on to the later messages. Apache RocketMQ counts each
@@ -541,8 +545,10 @@ func (r *round) gaveUp(m *move) {
 	owner := r.ledger.accounts.closed(m.offset)
 	r.leave(m.offset)
 	r.ledger.discarded.putFor(owner, m.id, false)
+	r.ledger.discarded.keepAsking(m.id, &m.half, m.record.PreparedTransactionOffset)
 	r.stats.discarded.Add(1)
-	r.o.Logger.Warn("discarding undecided transaction", append(m.logAttrs(), "movedTo", string(discardTopic))...)
+	r.o.Logger.Warn("discarding undecided transaction",
+		append(m.logAttrs(), "movedTo", string(discardTopic), "checksGoOn", m.record.PreparedTransactionOffset != 0)...)
 }
 
 // moveFailed handles a copy that the store rejected. If it can never be stored, for example because

@@ -45,6 +45,7 @@ type Settings struct {
 	TimeOut      message.Millis // transactionTimeOut: age at the first check
 	Interval     time.Duration  // transactionCheckInterval
 	CheckMax     int            // transactionCheckMax
+	KeepsAsking  bool           // transactionCheckMax is not set; see askAboutDiscards
 	OpBytesMax   int            // transactionOpMsgMaxSize
 	OpInterval   message.Millis // transactionOpBatchInterval
 	ReservedTime message.Millis // for how long messages are kept; older half messages are discarded

@@ -37,6 +37,11 @@ func (l *loader) check(c *Config) {
 		l.failKey("peregrine.outboundHardBytes", c, "expected at least peregrine.outboundSoftBytes, which is "+
 			strconv.FormatInt(c.OutboundSoftBytes, 10))
 	}
+	// A 0 that the user has written must not pass for Auto. It means the same as 1, here and in
+	// Apache RocketMQ, because the first check is always made.
+	if s, isSet := l.settings["transactionCheckMax"]; isSet && s.Value != autoText {
+		c.TransactionCheckMax = max(c.TransactionCheckMax, 1)
+	}
 	if hours := strings.Split(c.DeleteWhen, ";"); !validHours(hours) {
 		l.reject("deleteWhen", c, "expected hours from 0 to 23, separated by ;")
 	}
