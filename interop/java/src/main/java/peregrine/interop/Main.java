@@ -52,6 +52,10 @@ public final class Main {
         all.put("decided", TransactionScenarios::decided);
         all.put("delay", DeliveryScenarios::delay);
         all.put("timer", DeliveryScenarios::timer);
+        all.put("postponed", PromiseScenarios::postponed);
+        all.put("intact", PromiseScenarios::intact);
+        all.put("late-commit", PromiseScenarios::lateCommit);
+        all.put("replicated", PromiseScenarios::replicated);
         all.put("retry", DeliveryScenarios::retry);
         all.put("dead-letter", DeliveryScenarios::deadLetter);
         all.put("orderly", OrderlyScenarios::orderly);

@@ -14,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Predicate;
 import org.apache.rocketmq.client.apis.ClientConfiguration;
 import org.apache.rocketmq.client.apis.ClientConfigurationBuilder;
@@ -40,6 +41,7 @@ public final class Main {
 
     private final String name;
     private final ClientConfiguration configuration;
+    private final AtomicInteger checks = new AtomicInteger();
     private Producer producer;
 
     private Main(String name) {
@@ -173,7 +175,8 @@ public final class Main {
     }
 
     private TransactionResolution check(MessageView m) {
-        return number(m) == 2 ? TransactionResolution.COMMIT : TransactionResolution.UNKNOWN;
+        int unknown = Integer.parseInt(OPTIONS.getOrDefault("unknownChecks", "0"));
+        return number(m) == 2 && checks.incrementAndGet() > unknown ? TransactionResolution.COMMIT : TransactionResolution.UNKNOWN;
     }
 
     private void priority() throws Exception {
