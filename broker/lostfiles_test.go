@@ -276,8 +276,8 @@ func TestInvalidConsumerOffsetsArePreserved(t *testing.T) {
 	}
 }
 
-// storeWithCopiedPop returns the disk of a stopped broker, on which an unacknowledged message exists
-// only as a copy, because its log file has expired.
+// storeWithCopiedPop returns the disk of a stopped broker, on which an unacknowledged message
+// exists only as a copy, because its log file has expired.
 func storeWithCopiedPop(t *testing.T) *faultfs.FS {
 	disk := faultfs.New()
 	b := Start(t, OnDisk(disk), WithGRPC(), With(pendingSettings...), With("fileReservedTime=0"))

@@ -40,8 +40,8 @@ type level struct {
 	// hasLostAtStart means that the saved offset lies before the queue, and that nothing shows yet
 	// that the offset was out of date; see correct.
 	hasLostAtStart bool
-	// hasCompared is set once a record has been compared with the level's delay. If they differ, the
-	// units before changedBelow may have a time from another messageDelayLevel.
+	// hasCompared is set once a record has been compared with the level's delay. If they differ,
+	// the units before changedBelow may have a time from another messageDelayLevel.
 	hasCompared  bool
 	changedBelow message.QueueOffset
 	// After the clock was set back, the units before heldBelow are delivered by heldUntil.

@@ -186,7 +186,7 @@ func (p *sendProperties) note(name, value []byte) {
 	case message.PropertyTimerDelaySec, message.PropertyTimerDelayMs, message.PropertyTimerDeliverMs:
 		p.timed = true
 	case message.PropertyStartDeliverTime:
-		// Apache RocketMQ ignores this property, so an old message can have it without TIMER_OUT_MS.
+		// Apache RocketMQ ignores this property, so a delivered message may lack TIMER_OUT_MS.
 		p.timed = true
 		p.mayBeServed = true
 	case message.PropertyTimerOutMs, message.PropertyRealTopic:

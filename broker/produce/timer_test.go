@@ -95,9 +95,10 @@ func TestTimerRules(t *testing.T) {
 				t.Fatal(properties, err)
 			}
 			m := &r.Records[0]
+			leftOver := property(m, "TIMER_ROLL_TIMES") + property(m, "DELAY")
 			if timed := string(m.Topic) == message.TimerTopic; timed != (delay > 0) || timed != (len(r.RecallHandle) > 0) {
 				t.Errorf("%s: stored in %s with handle %q", properties, m.Topic, r.RecallHandle)
-			} else if timed && (property(m, "TIMER_OUT_MS") != fmt.Sprint(start+delay-1) || property(m, "TIMER_ROLL_TIMES")+property(m, "DELAY") != "") {
+			} else if timed && (property(m, "TIMER_OUT_MS") != fmt.Sprint(start+delay-1) || leftOver != "") {
 				t.Errorf("%s: stored with %q", properties, m.Properties)
 			}
 			b.Reset()

@@ -131,8 +131,8 @@ func isServed(value []byte, unit message.Millis, slotText, storedText []byte) bo
 //
 // hot: 0 allocs when dst has capacity.
 func Divert(r *message.Record, due message.Millis, p *message.PropertyMap, dst []byte) (_ []byte, handleTime message.Millis) {
-	// Remove what an earlier delivery has left. Beside the new TIMER_OUT_MS, an old delay would look
-	// like a new request when a consumer passes the message on.
+	// Remove what an earlier delivery has left. Beside the new TIMER_OUT_MS, an old delay would
+	// look like a new request when a consumer passes the message on.
 	slot, stored := p.Get(message.PropertyTimerOutMs), p.Get(message.PropertyTimerEnqueueMs)
 	for _, property := range timeProperties {
 		if isServed(p.Get(property.name), property.unit, slot, stored) {

@@ -76,9 +76,13 @@ func (h *half) renewed() message.Record {
 	return r
 }
 
-// discarded returns the record for the discard topic, with unchanged properties.
-func (h *half) discarded() message.Record {
+// discarded returns the record for the discard topic, with unchanged properties. If the checks go
+// on, it names h for recoverDiscards.
+func (h *half) discarded(keepsAsking bool) message.Record {
 	r := h.renewed()
+	if keepsAsking {
+		r.PreparedTransactionOffset = h.PhyOffset
+	}
 	r.Topic = discardTopic
 	r.QueueID = 0
 	return r

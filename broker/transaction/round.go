@@ -329,10 +329,7 @@ func (r *round) visit() bool {
 		// The producer has had its checks, or the transaction has waited for as long as messages
 		// are kept.
 		m.kind = moveDiscard
-		m.record = m.discarded()
-		if r.settings.Load().KeepsAsking {
-			m.record.PreparedTransactionOffset = m.PhyOffset // for recoverDiscards
-		}
+		m.record = m.discarded(r.settings.Load().KeepsAsking)
 	case known && own && age <= immunity:
 		// The message sets its own immunity, which has not ended. That can take long, so the round
 		// leaves the message waiting and goes on to the later messages. Apache RocketMQ counts each

@@ -484,7 +484,9 @@ func TestTheValueOfAnUnknownKeyIsNotShown(t *testing.T) {
 }
 
 func TestOnlyAnUnsetTransactionCheckMaxIsAuto(t *testing.T) {
-	for line, want := range map[string]int{"": Auto, "transactionCheckMax=auto": Auto, "transactionCheckMax=0": 1, "transactionCheckMax=15": 15} {
+	for line, want := range map[string]int{
+		"": Auto, "transactionCheckMax=auto": Auto, "transactionCheckMax=0": 1, "transactionCheckMax=15": 15,
+	} {
 		c, _ := mustLoad(t, line)
 		equal(t, line, c.TransactionCheckMax, want)
 	}

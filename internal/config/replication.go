@@ -22,7 +22,7 @@ type ReplicationConfig struct {
 	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
 	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"replicas of this broker name; unset = as peregrine's controller says, at least the number of controllers"`
-	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"replicas, the master included, that must have a message before it is acknowledged; unset = 2 on a SYNC_MASTER that has had a slave"`
+	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"copies, the master's included, that a send waits for; unset = 2 on a SYNC_MASTER that has had a slave"`
 	MinInSyncReplicas    int   `key:"minInSyncReplicas" default:"1" range:"1..64" doc:"controller mode: reject sends with fewer replicas in sync; unset = 2 with peregrine's controller and 3 replicas"`
 	AllAckInSyncStateSet bool  `key:"allAckInSyncStateSet" default:"false" guard:"yes" doc:"controller mode: sends wait for the whole SyncStateSet; unset = true, unless inSyncReplicas is set"`
 	SlaveTimeout         int64 `key:"slaveTimeout" default:"3000" unit:"ms" range:"1.." reload:"yes" doc:"how long a send waits for replicas before FLUSH_SLAVE_TIMEOUT"`
@@ -44,8 +44,8 @@ type ReplicationConfig struct {
 
 	// copies is nil without a controller. All copies of a Config share it.
 	copies *copyDefaults
-	// hasHadSlave is nil except on a SYNC_MASTER without inSyncReplicas; see ExpectSlave. All copies
-	// of a Config share it.
+	// hasHadSlave is nil except on a SYNC_MASTER without inSyncReplicas; see ExpectSlave. All
+	// copies of a Config share it.
 	hasHadSlave *atomic.Bool
 }
 

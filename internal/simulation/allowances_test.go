@@ -46,7 +46,7 @@ var (
 	superseded = allow("superseded", "reference/differences.md",
 		"keep the last message of each key and queue for ever")
 	discarded = allow("discarded transaction", "reference/configuration.md",
-		"number of checks before a half message is discarded")
+		"checks before a half message is discarded")
 	lightOutOfLog = allow("light queue after the log", "reference/tiering.md",
 		"Light message queues and lite topics lose a message when it leaves the log")
 	lightDeleted = allow("deleted light queue", "internals/storage-formats.md",
