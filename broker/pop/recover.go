@@ -24,7 +24,7 @@ func (s *Service) Recover() error {
 		return err
 	}
 	t, complete := s.replay.finish()
-	if !complete && !s.replay.hasSnapshot {
+	if !complete && (!s.file.exists || s.file.isCorrupt) {
 		s.reportUnknownCopies()
 	}
 	now := s.o.Store.Now()

@@ -23,9 +23,7 @@ type replay struct {
 
 	mu    sync.Mutex // guards the fields below; comes before the subscriptions' locks
 	trust trust
-	// hasSnapshot is false if the snapshot was missing or corrupt.
-	hasSnapshot bool
-	next        message.QueueOffset // of the first record that is not applied
+	next  message.QueueOffset // of the first record that is not applied
 	// positions has, for each subscription, the offset in the POP log before which the snapshot
 	// already contains its records.
 	positions map[subKey]message.QueueOffset
@@ -48,7 +46,6 @@ type replay struct {
 func (p *replay) load(f *snapshot) {
 	p.subs.each((*subscription).forget)
 	p.trust = f.trust
-	p.hasSnapshot = f.wrote > 0
 	p.next = f.position
 	p.from = f.wrote
 	p.at = f.wrote

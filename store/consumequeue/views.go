@@ -123,13 +123,13 @@ func (b *Views) viewMapped(q *Queue, offset message.QueueOffset, u format.Unit, 
 		return false
 	}
 	isLarge := int(u.Size) > wholeReadBytesMax
-	mayBeCorrupt := q.needsValidation(u)
-	validatesNow := log.NeedsValidation(u.Phy) || (mayBeCorrupt && !isLarge)
+	isOld := u.Phy < log.RecentStart()
+	validatesNow := log.NeedsValidation(u.Phy) || (isOld && !isLarge)
 	if validatesNow && log.Validate(record, &m.View, u.Phy) != nil {
 		return false
 	}
 	m.Record = record
-	if mayBeCorrupt && !validatesNow {
+	if isOld && !validatesNow {
 		// Leave the validation to Load, because a filter may yet reject the message.
 		m.queue = q
 		m.offset = offset
