@@ -71,7 +71,7 @@ type BrokerConfig struct {
 
 	RejectTransactionMessage   bool  `key:"rejectTransactionMessage" default:"false" reload:"yes" important:"yes" doc:"reject transactional messages"`
 	TransactionTimeOut         int64 `key:"transactionTimeOut" default:"6000" unit:"ms" range:"1..2592000000" reload:"yes" important:"yes" doc:"minimum age of a half message at its first check"`
-	TransactionCheckMax        int   `key:"transactionCheckMax" default:"auto" range:"0..2147483647" reload:"yes" important:"yes" doc:"checks before a half message is discarded; auto = 15, but checks go on"`
+	TransactionCheckMax        int   `key:"transactionCheckMax" default:"auto" range:"0..2147483647" reload:"yes" important:"yes" doc:"checks before a half message is discarded; auto = keep asking"`
 	TransactionCheckInterval   int64 `key:"transactionCheckInterval" default:"30000" unit:"ms" range:"100..86400000" reload:"yes" important:"yes" doc:"interval between rounds of transaction checks"`
 	TransactionOpMsgMaxSize    int   `key:"transactionOpMsgMaxSize" default:"4096" unit:"bytes" range:"64..4194304" doc:"size at which a batched op message is written"`
 	TransactionOpBatchInterval int   `key:"transactionOpBatchInterval" default:"3000" unit:"ms" range:"1..3600000" doc:"age at which a batched op message is written"`
