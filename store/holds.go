@@ -2,7 +2,6 @@ package store
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -78,10 +77,12 @@ func (s *Store) OwedFrom() message.PhyOffset { return s.cleaner.owed.Load().anyF
 // would keep its files for groups that have long passed them, and never recover.
 func (s *Store) SetOwedOnMaster(from message.PhyOffset) { s.cleaner.owedOnMaster.Store(int64(from)) }
 
-// isReleasedByMaster reports whether this is a slave with a full disk, whose master owes no message
-// before end.
-func (c *cleaner) isReleasedByMaster(end message.PhyOffset) bool {
-	return c.s.log.IsReplica() && int64(end) <= c.owedOnMaster.Load() && errors.Is(c.s.Health(), ErrDiskFull)
+// passedOnMaster returns the offset of SetOwedOnMaster, or 0 on a master.
+func (c *cleaner) passedOnMaster() message.PhyOffset {
+	if !c.s.log.IsReplica() {
+		return 0
+	}
+	return message.PhyOffset(c.owedOnMaster.Load())
 }
 
 // surveyOwed finds the oldest owed message of each group and of each kind of pending messages, and
@@ -92,10 +93,11 @@ func (c *cleaner) surveyOwed() {
 	byHolder := map[Hold]Hold{}
 	for _, b := range append(c.s.listUnconsumed(), c.s.listBacklogs()...) {
 		from := c.s.firstOnlyInLog(b)
-		next.anyFrom = min(next.anyFrom, from)
 		if b.Kind == BacklogUnconsumed {
+			from = max(from, c.passedOnMaster())
 			next.unconsumedFrom = min(next.unconsumedFrom, from)
 		}
+		next.anyFrom = min(next.anyFrom, from)
 		// The newest file is never deleted anyway, and messages that can be copied hold nothing.
 		if int64(from) >= int64(c.s.Wrote())/c.s.set.SegmentBytes*c.s.set.SegmentBytes || b.CopyForward != nil {
 			continue

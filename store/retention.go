@@ -280,14 +280,16 @@ func (c *cleaner) warnIfStuck(f *format.Segment) {
 
 // keepsUnconsumed reports whether f must stay for a group, as far as the last survey knows.
 func (c *cleaner) keepsUnconsumed(f *format.Segment, v verdict) bool {
-	return !v.losesUnconsumed && c.owed.Load().unconsumedFrom < f.End && !c.isReleasedByMaster(f.End)
+	return !v.losesUnconsumed && c.owed.Load().unconsumedFrom < f.End
 }
 
 // deleteUnlessOwed deletes f, the oldest log file, and reports whether it did. overdue is the time
 // since it has expired. It takes an owed message that the tier lacks only if v allows that, or if
 // the message has been popped for too long and cannot be copied.
 func (c *cleaner) deleteUnlessOwed(f *format.Segment, overdue time.Duration, gone bool, v verdict) bool {
-	if c.isReleasedByMaster(f.End) {
+	// For pending messages a slave takes its master's word only if it must, because the records
+	// that have ended them may not have reached the slave.
+	if f.End <= c.passedOnMaster() && errors.Is(c.s.Health(), ErrDiskFull) {
 		return c.deleteLogFile(f, gone)
 	}
 	if c.keepsUnconsumed(f, v) {
