@@ -67,7 +67,7 @@ func (d *delivery) age(o *model, c conditions) {
 	d.first = min(d.first, o.wall)
 	d.forcedOut = d.forcedOut || c.forcesOut()
 	leftTier := d.forcedOut && d.first.reached(o.wall, c.cfg.TierReservedTime)
-	if d.group == popGroup && (c.mayLose() || leftTier || d.first.reached(o.wall, c.defaultHours())) {
+	if d.group == popGroup && (o.mayLosePending(d.first, c) || leftTier || d.first.reached(o.wall, c.defaultHours())) {
 		d.waived = true
 	}
 }
@@ -140,6 +140,12 @@ func (s *simulation) receive(t *topic, group string, r record) (*sent, *delivery
 	if group == fifoGroup && d.received {
 		repeatAfter(m)
 	}
+	if group != pullGroup && r.handle == "" {
+		s.noteClaim(t, group, m.queue)
+	}
+	if m.waived && m.owedTo[group] {
+		s.outcome.Counts[keptCount]++
+	}
 	d.received = true
 	d.changed = time.Now()
 	return m, d
@@ -171,7 +177,7 @@ func (s *simulation) isOwed(m *sent, group string) bool {
 	} else if d != nil && d.isKept {
 		return true
 	}
-	return m.isPlaced() && m.never == "" && !m.waived && !s.mayBeSuperseded(m)
+	return m.isPlaced() && m.never == "" && (!m.waived || s.isKeptFor(m, group)) && !s.mayBeSuperseded(m)
 }
 
 // mayBeSuperseded reports whether a later message of a compaction topic may have the key of m.
@@ -201,6 +207,9 @@ func (s *simulation) consumeQueue(t *topic, queue, count int) (moved bool) {
 	})
 	if committed && !slices.ContainsFunc(t.committed, func(c firstCommit) bool { return c.queue == queue }) {
 		t.committed = append(t.committed, firstCommit{queue, time.Now()})
+	}
+	if committed {
+		s.noteClaim(t, pullGroup, queue)
 	}
 	for _, d := range consumed {
 		d.acked = time.Now()

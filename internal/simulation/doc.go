@@ -184,6 +184,10 @@
 // logs a bug, which fails the run. And "make simulate" builds with the tag invariants, with which
 // a view is overwritten at its release. A client that gets such bytes finds its message changed.
 //
+// Unless cleanFileForciblyEnable is true, an active group gets every message that it is owed, even
+// if the message's file was allowed to go. The only exception is an expired message whose loss the
+// broker lists; see owed_test.go.
+//
 // A line in peregrine.losses fails "peregrine health". So no node may have such a line, unless the
 // run has filled a disk or has removed the files of the timers; see losses_test.go.
 //
@@ -231,6 +235,7 @@
 //	node_test.go, client_test.go       the broker's machine, and the connection to it
 //	grpc_test.go                       the same requests over gRPC
 //	model_test.go, allowances_test.go  what time, retention and crashes may do to a message
+//	owed_test.go                       what retention must keep for a group; groups that lag
 //	produce_, consume_, admin_, light_, lite_, faults_test.go   the steps
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks

@@ -223,6 +223,7 @@ func (s *simulation) lose(st step) {
 	}
 	if st.text("what") == "offsets" {
 		s.mayRepeatUnlogged()
+		s.forgetClaims()
 	}
 	if st.text("what") == "runs" {
 		entries, _ := s.node.disk.ReadDir(path.Join(root, "peregrine.timers"))

@@ -46,6 +46,7 @@ var clusterFaults = []choice{
 	{3, 0, (*generator).interruptSnapshot},
 	{4, 0, (*generator).outlastRetention},
 	{2, 0, (*generator).expire},
+	{2, 0, (*generator).lag},
 	{3, 0, (*generator).recreate},
 	{1, 0, func(g *generator) { g.add("clock by=%s", g.oneOf("3s 10m 65m")) }},
 	{1, tier, (*generator).failTier},

@@ -39,6 +39,9 @@ type model struct {
 	indexed         time.Time // the index has been on since
 	lightsRestarted time.Time // see mayRestartLights
 	tierUsed        bool
+	anyExpired      bool // a log file may have been older than fileReservedTime
+	wasExhausted    bool // the disk has had no room at all
+	lowestWall      wall
 }
 
 // wall is a reading of the broker's clock, in milliseconds since 1970.
@@ -88,6 +91,7 @@ type topic struct {
 	messages   []*sent
 	byID       map[string]*sent
 	committed  []firstCommit
+	claims     []*claim
 	idempotent bool
 	liteGroups map[string]*liteGroup // nil unless it is a parent of lite topics
 }
@@ -165,6 +169,7 @@ type pending struct {
 	// before.
 	levelDue wall
 	released bool
+	written  wall // the lowest reading of the clock since the send
 	// below is an offset that it must precede, because it was committed before that one was sent.
 	below int64
 
@@ -190,6 +195,9 @@ type lifetime struct {
 	missedLight bool // light queues were off while it may have been stored
 	// waived means that it may have been unreadable at some time, so consumers may have passed it.
 	waived bool
+	// owedTo has the groups that must get it even so; see owed_test.go.
+	owedTo     map[string]bool
+	hasExpired bool // its log file may have been older than fileReservedTime
 }
 
 // conditions are what the machine does to the broker, for a span of time.
@@ -237,6 +245,9 @@ func (o *model) elapse(c conditions, clock wall) {
 	o.wall = clock
 	o.wallMax = max(o.wallMax, clock)
 	o.tierUsed = o.tierUsed || c.tierOn()
+	o.wasExhausted = o.wasExhausted || c.exhausted()
+	o.lowestWall = min(cmp.Or(o.lowestWall, began), clock)
+	o.anyExpired = o.anyExpired || o.lowestWall.reached(clock, c.cfg.FileReservedTime)
 	if !c.cfg.MessageIndexEnable {
 		o.indexed = o.now
 	}
@@ -253,6 +264,7 @@ func (o *model) elapse(c conditions, clock wall) {
 			o.wait(m, c, began)
 		}
 		if m.isReleased() {
+			o.updateOwed(m, c)
 			o.age(m, c)
 		}
 	}
@@ -285,7 +297,8 @@ func (o *model) mayDiscard(m *sent, c conditions) {
 func (o *model) wait(m *sent, c conditions, began wall) {
 	p := m.pending
 	// Timers have a copy outside the log.
-	if c.mayLose() && p.kind != timers && !(c.tierOn() && o.uploaded.covers(m.at)) {
+	p.written = min(cmp.Or(p.written, m.atWall), o.wall)
+	if o.mayLosePending(p.written, c) && p.kind != timers && !(c.tierOn() && o.uploaded.covers(m.at)) {
 		m.doubt = cmp.Or(m.doubt, forcedPending)
 	}
 	recorded := p.told.Add(millis(c.cfg.TransactionOpBatchInterval))
@@ -319,6 +332,7 @@ func (o *model) age(m *sent, c conditions) {
 	isCompacted := m.topic.kind == compaction
 	m.compacted = m.compacted || isCompacted && c.cfg.EnableCompaction && !uploaded
 
+	m.hasExpired = m.hasExpired || m.oldest.reached(o.wall, c.cfg.FileReservedTime)
 	var leaves *allowance
 	switch {
 	case c.forcesOut():
@@ -475,6 +489,7 @@ func (o *model) restored(end int64) {
 		m.leftLog = cmp.Or(m.leftLog, m.wasDeleted)
 	}
 	o.requests = nil // the log is empty
+	o.forgetClaims()
 	o.undoAfter(&o.uploaded, notUploaded, restoredProgress)
 	o.mayRestartLights()
 	o.logBegin = 0

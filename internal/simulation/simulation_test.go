@@ -72,6 +72,7 @@ type outcome struct {
 // The keys of Counts that tell how much of its work a run has checked to the end.
 const (
 	acknowledgedCount = "acknowledged messages"
+	keptCount         = "messages that a group got although their log file was allowed to go"
 	insistedCount     = "of them still insisted on at the end"
 )
 

@@ -1,0 +1,128 @@
+package simulation
+
+import (
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"peregrine/internal/sysio"
+	"peregrine/store/datadir"
+)
+
+// Unless cleanFileForciblyEnable is true, retention takes no message from an active group in
+// silence. The model lets a log file go as before, since it does not know what else is in the file.
+// But it also notes which groups are owed each message. Such a group must get the message although
+// its file was allowed to go, unless the message has expired and the broker lists the loss.
+
+// activeHours is how long a group stays active after its last commit.
+const activeHours = 7 * 24
+
+// claim is a group's offset in a queue, as far as its clients know of it.
+type claim struct {
+	group  string
+	queue  int
+	since  time.Time // the first commit or pop was acknowledged
+	active wall      // the lowest reading of the clock since the last commit or pop
+}
+
+// noteClaim enters a commit or a pop that the broker has acknowledged.
+func (s *simulation) noteClaim(t *topic, group string, queue int) {
+	i := slices.IndexFunc(t.claims, func(c *claim) bool { return c.group == group && c.queue == queue })
+	if i < 0 {
+		t.claims = append(t.claims, &claim{group: group, queue: queue, since: time.Now(), active: s.clock()})
+	} else if group == pullGroup {
+		// A pop that is not acknowledged moves no offset, so only a commit is sure to count.
+		t.claims[i].since = time.Now()
+		t.claims[i].active = s.clock()
+	}
+}
+
+// forgetClaims is for the loss of the offsets, after which the broker knows of no group.
+func (o *model) forgetClaims() {
+	for _, m := range o.messages {
+		m.topic.claims = nil
+		m.owedTo = nil
+	}
+}
+
+// updateOwed brings m.owedTo up to date, for a span of time during which c has held. It precedes
+// age, so m.waived is still as of the start of the span.
+func (o *model) updateOwed(m *sent, c conditions) {
+	isCovered := c.cfg.CleanFileForciblyEnable != "true" && m.isPlaced() && m.doubt == nil && m.topic.kind != compaction
+	isServed := (c.tierOn() || !o.tierUsed) && m.topic.reserve == 0 && m.expired == nil
+	for _, claim := range m.topic.claims {
+		claim.active = min(claim.active, o.wall)
+		d := m.deliveries[claim.group]
+		switch {
+		case claim.queue != m.queue:
+		case !isCovered || !isServed || claim.active.reached(o.wall, activeHours) || (d != nil && d.received):
+			delete(m.owedTo, claim.group)
+		case !m.waived && o.saved.covers(claim.since) && (d == nil || o.saved.covers(d.changed)):
+			if m.owedTo == nil {
+				m.owedTo = map[string]bool{}
+			}
+			m.owedTo[claim.group] = true
+		}
+	}
+}
+
+// mayLosePending reports whether the disk limit may delete a pending message whose log file was
+// written at a time or later.
+func (o *model) mayLosePending(written wall, c conditions) bool {
+	return c.mayLose() && (c.cfg.CleanFileForciblyEnable == "true" || written.reached(o.wall, c.cfg.FileReservedTime))
+}
+
+// isKeptFor reports whether retention must have kept m for a group.
+func (s *simulation) isKeptFor(m *sent, group string) bool {
+	if !m.owedTo[group] {
+		return false
+	}
+	// A disk without any room may not take the list either.
+	return !m.hasExpired || !(s.wasExhausted || s.listsLossOf(group))
+}
+
+func (s *simulation) listsLossOf(group string) bool {
+	return slices.ContainsFunc(s.nodes(), func(n *node) bool {
+		text, _ := sysio.ReadFile(n.disk, path.Join(root, datadir.LossesName)) // the file is usually missing
+		for line := range strings.Lines(string(text)) {
+			_, groups, _ := strings.Cut(line, "[groups=")
+			groups, _, _ = strings.Cut(groups, " ")
+			if slices.Contains(strings.Split(groups, ","), group) {
+				return true
+			}
+		}
+		return false
+	})
+}
+
+// lag lets the groups fall behind, and then puts their messages at risk: by a full disk, by a
+// weekend, or by an absence after which the groups are no longer active.
+func (g *generator) lag() {
+	name := g.topic()
+	consume := func() {
+		g.add("consume topic=%s count=%d", name, 1+g.IntN(5))
+		if g.features.has(pops) {
+			g.add("pop topic=%s group=%s count=%d for=5s ack=%s", name, g.oneOf("pop fifo"), 1+g.IntN(5), g.maybe(1+g.IntN(2)))
+		}
+	}
+	g.add("send topic=%s repeat=3", name)
+	consume()
+	g.add("send topic=%s key=filler size=1500 repeat=%d", name, 10+g.IntN(30))
+	g.add("wait for=35s")
+	g.add("audit")
+	if away := g.oneOf("no no 65m 80h 160h 170h"); away != "no" {
+		g.add("clock by=%s", away)
+	}
+	if !g.cluster {
+		g.add("disk used=%s", g.oneOf("0 80 87 87 95"))
+	}
+	g.add("wait for=8s")
+	g.meanwhile()
+	consume()
+	g.add("wait for=%s", g.oneOf("1100ms 8s"))
+	if !g.cluster {
+		g.add("disk used=0")
+	}
+	g.add("wait for=1100ms")
+}
