@@ -137,8 +137,8 @@ func Describe(h store.Hold) string {
 	case h.IsExpired:
 		outcome = "its oldest messages have expired, and will be deleted if the disk fills"
 	}
-	return fmt.Sprintf("%s holds %.1f MiB of the log, beginning with a message of topic %s; %s; %s",
-		h.Holder(), float64(h.Bytes)/(1<<20), h.Topic, outcome, h.Remedy())
+	return fmt.Sprintf("%s holds %s of the log, beginning with a message of topic %s; %s; %s",
+		h.Holder(), diagnosis.Bytes(h.Bytes), h.Topic, outcome, h.Remedy())
 }
 
 func (d *examination) checkHold() {

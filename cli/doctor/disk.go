@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"peregrine/internal/diagnosis"
 	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/store"
@@ -81,7 +82,7 @@ func (d *doctor) checkStore() (fileBytes int64) {
 		d.add("takeover", warn, "the next start takes over "+survey.Takeover,
 			"read docs/reference/takeover.md first: Apache RocketMQ cannot simply open the directory afterwards")
 	}
-	contents := fmt.Sprintf("%s has %s of log files and %s", root, bytesText(survey.LogBytes), plural.Count(survey.Queues, "queue"))
+	contents := fmt.Sprintf("%s has %s of log files and %s", root, diagnosis.Bytes(survey.LogBytes), plural.Count(survey.Queues, "queue"))
 	switch {
 	case survey.LogBytes == 0 && d.report.File != "":
 		d.add(check, warn, root+" has no log; the broker would start empty",
@@ -167,20 +168,20 @@ func (d *doctor) checkDisks(fileBytes int64) {
 		}
 		seen = append(seen, u)
 		reject, force := store.DiskRoom(d.cfg, u)
-		state := fmt.Sprintf("%s: %d %% used, %s free", dir, u.UsedPercent(), bytesText(u.Usable))
+		state := fmt.Sprintf("%s: %d %% used, %s free", dir, u.UsedPercent(), diagnosis.Bytes(u.Usable))
 		isFullLogDir := min(reject, force) < 0 && i < len(logs)
 		switch low := min(roomBytesMin, u.Total/10); {
 		case isFullLogDir && hasRoom(d.cfg.StorePathRootDir) && slices.ContainsFunc(slices.Delete(slices.Clone(logs), i, i+1), hasRoom):
 			d.add(check, warn, state+"; new log files go to the other directories", "free some space")
 		case reject < 0:
-			d.add(check, fail, state+"; sends would be rejected", "free "+bytesText(-reject)+", or raise diskSpaceWarningLevelRatio")
+			d.add(check, fail, state+"; sends would be rejected", "free "+diagnosis.Bytes(-reject)+", or raise diskSpaceWarningLevelRatio")
 		case force < low && d.cfg.CleanFileForciblyEnable == "true":
-			d.add(check, warn, state+"; unexpired messages would be deleted after "+bytesText(max(force, 0))+" more",
+			d.add(check, warn, state+"; unexpired messages would be deleted after "+diagnosis.Bytes(max(force, 0))+" more",
 				"free some space, raise diskSpaceCleanForciblyRatio or remove cleanFileForciblyEnable=true")
 		case reject < low:
-			d.add(check, warn, state+"; sends would be rejected after "+bytesText(reject)+" more", "free some space")
+			d.add(check, warn, state+"; sends would be rejected after "+diagnosis.Bytes(reject)+" more", "free some space")
 		case i < len(logs) && u.Total > 0 && fileBytes > u.Total/3:
-			d.add(check, warn, state+"; a log file takes "+bytesText(fileBytes)+", and retention cannot delete the newest",
+			d.add(check, warn, state+"; a log file takes "+diagnosis.Bytes(fileBytes)+", and retention cannot delete the newest",
 				"use a larger disk, or a new store with a smaller mappedFileSizeCommitLog")
 		case d.cfg.CleanFileForciblyEnable == "auto":
 			d.add(check, ok, state+"; a full disk deletes consumed messages early, and otherwise rejects sends", "")

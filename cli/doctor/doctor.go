@@ -184,10 +184,3 @@ func (d *doctor) checkConfig(args []string) {
 		d.add("other checks", skipped, "they need a valid configuration", "correct it and run the command again")
 	}
 }
-
-func bytesText(n int64) string {
-	if n < 1<<30 {
-		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-	}
-	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
-}

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/tables/offsets"
+	"peregrine/internal/diagnosis"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/wire"
@@ -53,7 +54,7 @@ func (d *doctor) checkHolds(survey store.Survey) {
 	maps.DeleteFunc(held, func(_ string, n int64) bool { return n == 0 })
 	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(held[b], held[a]), cmp.Compare(a, b)) }
 	for _, group := range slices.SortedFunc(maps.Keys(held), largestFirst) {
-		d.add(check, warn, fmt.Sprintf("the backlog of group %s would hold %s of log files for 7 days", group, bytesText(held[group])),
+		d.add(check, warn, fmt.Sprintf("the backlog of group %s would hold %s of log files for 7 days", group, diagnosis.Bytes(held[group])),
 			`none needed if it will consume; otherwise remove it with "peregrine group delete", or a full disk rejects sends`)
 	}
 }

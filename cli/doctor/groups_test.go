@@ -21,7 +21,9 @@ func TestGroupsThatWouldHoldTheLogAreNamed(t *testing.T) {
 			offsets = append(offsets, fmt.Sprintf(`"%s@%s":{0:%d}`, filepath.Base(filepath.Dir(queue)), group, offset))
 		}
 	}
-	write := func(name, text string) { must(t, os.WriteFile(filepath.Join(root, "config", name), []byte(text), 0o644)) }
+	write := func(name, text string) {
+		must(t, os.WriteFile(filepath.Join(root, "config", name), []byte(text), 0o644))
+	}
 	must(t, os.MkdirAll(root+"/config", 0o755))
 	write("consumerOffset.json", `{"offsetTable":{`+strings.Join(offsets, ",")+`}}`)
 	write("subscriptionGroup.json", `{"subscriptionGroupTable":{"behind":{},"done":{},"TOOLS_CONSUMER":{}}}`)

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"peregrine/internal/budget"
+	"peregrine/internal/diagnosis"
 	"peregrine/internal/sysio"
 )
 
@@ -54,20 +55,20 @@ func (d *doctor) checkLimits(l limits, fileBytes int64) {
 	default:
 		d.add("open files", ok, detail, "")
 	}
-	switch detail := bytesText(l.memoryBytes) + " for the process and its page cache"; {
+	switch detail := diagnosis.Bytes(l.memoryBytes) + " for the process and its page cache"; {
 	case l.memoryBytes == 0:
 		d.add("memory", skipped, "this system does not report it", "")
 	case l.memoryBytes < memoryBytesMin:
-		d.add("memory", warn, detail+"; large messages and lagging consumers will be slow", "allow "+bytesText(memoryBytesMin)+" or more")
+		d.add("memory", warn, detail+"; large messages and lagging consumers will be slow", "allow "+diagnosis.Bytes(memoryBytesMin)+" or more")
 	default:
 		d.add("memory", ok, detail, "")
 	}
 	if l.fileBytes > 0 && l.fileBytes < fileBytes {
-		d.add("file size", fail, "files are limited to "+bytesText(l.fileBytes)+", but a log file has "+bytesText(fileBytes),
+		d.add("file size", fail, "files are limited to "+diagnosis.Bytes(l.fileBytes)+", but a log file has "+diagnosis.Bytes(fileBytes),
 			"remove the limit: ulimit -f unlimited, or LimitFSIZE=infinity in systemd")
 	}
 	if l.addressBytes > 0 {
-		d.add("address space", warn, "it is limited to "+bytesText(l.addressBytes)+", and every mapped log file counts",
+		d.add("address space", warn, "it is limited to "+diagnosis.Bytes(l.addressBytes)+", and every mapped log file counts",
 			"remove the limit: ulimit -v unlimited, or LimitAS=infinity in systemd")
 	}
 	if needed := 2 * int64(files.MappedLog); l.mappings > 0 && l.mappings < needed {

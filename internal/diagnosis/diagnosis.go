@@ -247,3 +247,11 @@ func Duration(d time.Duration) string {
 	}
 	return text
 }
+
+// Bytes formats the size of files or of a disk.
+func Bytes(n int64) string {
+	if n < 1<<30 {
+		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
+	}
+	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
+}
