@@ -157,6 +157,7 @@ func (e *environment) makeConfigDir() error {
 // one is not opened. Call Stop also after an error.
 func (b *Broker) Start(ctx context.Context, broker, fast, nameserver string) error {
 	b.access.Start()
+	b.store.BeginServing()
 	b.reviewDisk() // the first sends must leave room for the waiting messages of earlier runs
 	// A configured master admits clients before its ports open, so that it does not reject the
 	// first sends. Its background services start only once the ports are open. A broker that cannot

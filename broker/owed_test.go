@@ -503,3 +503,23 @@ func TestFloodOfDeadLettersHoldsNoFileAndSparesOtherGroups(t *testing.T) {
 	testutil.Equal(t, "letters of the flood", b.Monitor().PendingDeadLetters("g"), 2)
 	testutil.Equal(t, "deleted letters", b.Stats().Redelivery.LettersEnded, 8)
 }
+
+// The producer writes ten times the disk within the delay that retention has after a start.
+func TestGroupThatKeepsUpNeverFillsASmallDisk(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		disk.SetCapacity(16<<20, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false"))
+		b.UpdateGroup(`{"groupName":"g"}`)
+		for offset := range int64(3200) {
+			b.Admin.MustSend(SendHeader("T", 0, ""), make([]byte, 50_000))
+			commitOffset(b.Admin, "g", "T", offset+1)
+			if offset%100 == 0 {
+				b.Admin.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("g", int64(b.Admin.At("T", 0, offset).PhyOffset), -1), "")
+			}
+			time.Sleep(2 * time.Millisecond)
+		}
+		testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
+	})
+}

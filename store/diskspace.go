@@ -115,13 +115,8 @@ func (s *Store) checkDisk() {
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
 	s.noteRoom(allocated, &worst)
-	// Retention waits a minute after a start. End that wait once half of the space between the two
-	// limits is used, or a restart on a small disk would make the broker reject sends.
-	if worst.rejectRoom+worst.forceRoom < 0 && s.isRecovered.Load() && s.cleaner.set().ForcedUnlessOwed {
-		s.cleaner.began.Store(true)
-	}
-	if worst.forceRoom < 0 && s.cleaner.began.Load() {
-		s.cleaner.requestPass()
+	if worst.forceRoom < 0 {
+		s.cleaner.makeSpace()
 	}
 	switch limit := s.set.Current().Reject; {
 	case worst.full, s.diskFull && worst.short != nil && limit == s.exceeded:

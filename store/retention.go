@@ -101,6 +101,17 @@ func (c *cleaner) requestPass() {
 	c.wake.Notify()
 }
 
+// makeSpace triggers a pass for the disk limit. By default that ends the delay after a start, since
+// a broker on a small disk would otherwise reject sends after each restart.
+func (c *cleaner) makeSpace() {
+	if c.s.isServing.Load() && c.set().ForcedUnlessOwed {
+		c.began.Store(true)
+	}
+	if c.began.Load() {
+		c.requestPass()
+	}
+}
+
 func (c *cleaner) run(ctx context.Context) {
 	timer := time.NewTimer(c.set().Interval)
 	defer timer.Stop()

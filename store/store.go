@@ -60,7 +60,7 @@ type Store struct {
 	protect  hooks[func(topic string) error]
 	awaited  hooks[func(topic string) bool] // see RetainTombstones
 
-	isRecovered atomic.Bool // see EndRecovery
+	isServing atomic.Bool // see BeginServing
 
 	tier     atomic.Pointer[Tier]
 	tierOff  atomic.Bool // see SetTierOff
@@ -123,6 +123,8 @@ func open(
 	dir.Layout = nil
 	s.cleaner = &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
 	s.cleaner.owed.Store(&owed{})
+	// A fast producer can cross both limits of a small disk between two ticks.
+	s.log.NeedsSpace = s.cleaner.makeSpace
 	s.log.Prime()
 	s.checkDisk()
 	s.warnAboutDisk()
@@ -139,10 +141,11 @@ func open(
 
 // EndRecovery closes the descriptors that recovery has borrowed from the budget for connections.
 // Call it once the log is dispatched again, before accepting clients.
-func (s *Store) EndRecovery() {
-	s.fdCache.SetLimit(budget.Files().FileCache)
-	s.isRecovered.Store(true)
-}
+func (s *Store) EndRecovery() { s.fdCache.SetLimit(budget.Files().FileCache) }
+
+// BeginServing says that the tier and all services have recovered, so that the disk limit need not
+// wait for the delay that retention has after a start.
+func (s *Store) BeginServing() { s.isServing.Store(true) }
 
 // tickLoop is the only caller of tick.
 func (s *Store) tickLoop(ctx context.Context) {

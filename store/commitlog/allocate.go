@@ -166,6 +166,9 @@ func (a *allocator) fill() error {
 			return err
 		}
 		a.broadcast()
+		if _, err := l.set.Current().Force.Check(l.fsys, l.set.EmptiestLogDir(l.fsys), 0); err != nil && l.NeedsSpace != nil {
+			l.NeedsSpace()
+		}
 		l.prefault.allocationGrew()
 		l.prewrite.wake()
 	}

@@ -20,6 +20,10 @@ type cacheLinePad [128]byte
 // CommitLog is the append-only message log. It implements flush.Log. Appends, syncs and reads are
 // safe for concurrent use.
 type CommitLog struct {
+	// NeedsSpace, if it is set before Start, is called after each allocation that leaves the disk
+	// above diskSpaceCleanForciblyRatio. It must not block.
+	NeedsSpace func()
+
 	fsys   sysio.FS
 	set    base.Settings
 	logger *slog.Logger
