@@ -213,7 +213,7 @@ func (g *generator) settings() (list []string) {
 		{"compactionScheduleInternal", "1000 1000 20000"},
 		{"maxOffsetMapSize", "1024 65536"},
 		{"transactionCheckInterval", "2000 30000"},
-		{"transactionCheckMax", "15 1000"},
+		{"transactionCheckMax", "auto 1000"},
 		{"transactionOpBatchInterval", "3000 30000"},
 		{"enableRetryTopicV2", "false true"},
 		{"peregrine.tierReservedTime", "2 720 720"},

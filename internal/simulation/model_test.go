@@ -286,7 +286,9 @@ func (o *model) mayDiscard(m *sent, c conditions) {
 	p := m.pending
 	if p.kind == transactions && p.ended.IsZero() {
 		p.lowest = min(cmp.Or(p.lowest, m.atWall), o.wall)
-		if p.checks >= c.cfg.TransactionCheckMax || p.lowest.reached(o.wall, c.defaultHours()) {
+		// Without the key, the checks go on after 15. But the transaction is then no longer
+		// pending, so retention may delete it without listing a loss.
+		if p.checks >= cmp.Or(c.cfg.TransactionCheckMax, 15) || p.lowest.reached(o.wall, c.defaultHours()) {
 			m.doubt = cmp.Or(m.doubt, discarded)
 		}
 	}
