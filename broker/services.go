@@ -76,7 +76,7 @@ func (b *Broker) openServices() (err error) {
 	b.pops, err = pop.Open(pop.Options{
 		Config: cfg, FS: b.fs, Dir: b.configDir(), Store: b.store, Appender: b.produce, Topics: b.topics, Groups: b.groups,
 		Log: b.state, Offsets: b.offsets, Stats: b.stats, Host: b.storeHost, MemoryWindow: b.fetch.MemoryWindow,
-		Ledgers: b.ledgers, AdmitRenewal: b.writes.AdmitRenewal, Logger: b.logger,
+		Clients: b.clients, Ledgers: b.ledgers, AdmitRenewal: b.writes.AdmitRenewal, Logger: b.logger,
 		IsMaster: func() bool { return b.role.IsMaster() }, Journal: journal,
 	})
 	if err != nil {

@@ -1,7 +1,5 @@
 package interop
 
-import "slices"
-
 // rebalanceMaxMs is generous: these scenarios do not test rebalance speed, and a client on a busy
 // machine may miss a round.
 const rebalanceMaxMs = 80_000
@@ -35,44 +33,6 @@ func checkStrategies(events, sent, got []Event) (found Problems) {
 	for _, e := range got {
 		if owner[e.Tag][*e.Queue] != e.By {
 			found.Addf("%s got %s, but the queue was %q's", e.By, label(e), owner[e.Tag][*e.Queue])
-		}
-	}
-	return found
-}
-
-// checkSubscriptions verifies that the broker filters by the group's latest subscription. The other
-// member's client-side filter drops those messages, so only the latest subscriber receives any.
-func checkSubscriptions(events []Event) (found Problems) {
-	found.addAll(checkAssignment(events, "both", 1, rebalanceMaxMs, "A", "B"))
-	owned := map[string]int{}
-	for _, share := range OfKind(events, "assigned") {
-		if len(share.Queues) == 1 {
-			owned[share.By] = share.Queues[0]
-		}
-	}
-	begin := func(phase string) int {
-		return slices.IndexFunc(events, func(e Event) bool { return e.E == "phase" && e.Name == phase })
-	}
-	blue, red := begin("blue last"), begin("red last")
-	if blue < 0 || red < blue {
-		found.Addf("subscription phases are missing")
-		return found
-	}
-	for _, phase := range []struct {
-		by, tag string
-		events  []Event
-	}{{"B", "blue", events[blue:red]}, {"A", "red", events[red:]}} {
-		found.addAll(checkQuery(phase.events, phase.tag+" last", phase.tag))
-		wanted := Where(phase.events, func(e Event) bool { return e.E == "sent" && e.Tag == phase.tag && *e.Queue == owned[phase.by] })
-		if len(wanted) != 10 {
-			found.Addf("%d %s messages for %s, 10 expected", len(wanted), phase.tag, phase.by)
-		}
-		arrived := OfKind(phase.events, "got")
-		found.addAll(checkExactlyOnce(wanted, arrived))
-		for _, e := range arrived {
-			if e.By != phase.by {
-				found.Addf("%s got %s while %s was the last subscriber", e.By, label(e), phase.by)
-			}
 		}
 	}
 	return found

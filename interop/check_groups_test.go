@@ -82,45 +82,6 @@ func TestCheckStrategies(t *testing.T) {
 	rejects(t, "nothing", "no assignment reported", check(nil))
 }
 
-func TestCheckSubscriptions(t *testing.T) {
-	valid := []Event{{E: "assigned", When: "both", By: "A", Queues: []int{0}}, {E: "assigned", When: "both", By: "B", Queues: []int{1}}}
-	for phase, by := range []string{"B", "A"} {
-		tags := [][2]string{{"red", "blue"}, {"blue", "red"}}[phase]
-		last := tags[1]
-		valid = append(valid, Event{E: "phase", Name: last + " last"}, queryResult(last+" last", last))
-		for i := range 40 {
-			sent, got := pair(fmt.Sprint(last, i), i/2%2, int64(20*phase+i/2))
-			sent.Tag = tags[i%2]
-			got.Tag, got.By = sent.Tag, by
-			valid = append(valid, sent)
-			if *got.Queue == 1-phase && got.Tag == last {
-				valid = append(valid, got)
-			}
-		}
-	}
-	got := slices.IndexFunc(valid, func(e Event) bool { return e.E == "got" && e.Tag == "red" })
-	stray := slices.IndexFunc(valid, func(e Event) bool { return e.E == "sent" && e.ID == "red1" })
-	late := func(change func(*Event)) []Event {
-		e := valid[stray]
-		e.E, e.By = "got", "A"
-		change(&e)
-		return append(slices.Clone(valid), e)
-	}
-	accepts(t, "valid", checkSubscriptions(valid))
-	rejects(t, "lost", "1 lost", checkSubscriptions(slices.Delete(slices.Clone(valid), got, got+1)))
-	rejects(t, "twice", "2 times", checkSubscriptions(append(slices.Clone(valid), valid[got])))
-	rejects(t, "another member", "while A was the last", checkSubscriptions(mutated(valid, got, func(e *Event) { e.By = "B" })))
-	blue := slices.IndexFunc(valid, func(e Event) bool { return e.E == "sent" && e.ID == "red2" })
-	rejects(t, "superseded subscription", "was not sent",
-		checkSubscriptions(late(func(e *Event) { e.ID, e.OffsetID, e.Tag, e.By = valid[blue].ID, valid[blue].OffsetID, "blue", "B" })))
-	rejects(t, "filtered message", "was not sent", checkSubscriptions(late(func(e *Event) { e.ID, e.OffsetID = "blue0", "off-blue0" })))
-	rejects(t, "first subscription wins", `want "red"`,
-		checkSubscriptions(mutated(valid, position(t, valid, "query", "red last"), func(e *Event) { e.Out = "blue" })))
-	rejects(t, "too few", "10 expected", checkSubscriptions(Where(valid, func(e Event) bool { return e.ID != "red1" && e.ID != "blue3" })))
-	rejects(t, "unshared", "1 expected", checkSubscriptions(mutated(valid, 0, func(e *Event) { e.Queues = []int{0, 1} })))
-	rejects(t, "nothing", "phases are missing", checkSubscriptions(nil))
-}
-
 func TestCheckHeartbeats(t *testing.T) {
 	sent, got := pair("a", 0, 0)
 	valid := []Event{sent, got, queryResult("brokers that know fingerprints", "1"), queryResult("subscribed", "[t]"),

@@ -111,8 +111,6 @@ func CheckScenario(scenario string, events []Event, expect Expectation) (found P
 		found.addAll(checkNewGroups(sent, got))
 	case "strategies":
 		found.addAll(checkStrategies(events, sent, got))
-	case "subscriptions":
-		found.addAll(checkSubscriptions(events))
 	case "heartbeats":
 		found.addAll(checkHeartbeats(events))
 	case "config-check":

@@ -51,7 +51,6 @@ var scenarioTable = []struct {
 	{"reset", "offset reset with the consumer online", javaAndGo, false},
 	{"where", "start offset of a new group", javaAndGo, false},
 	{"strategies", "circle and consistent hash allocation", javaAndGo, false},
-	{"subscriptions", "conflicting subscriptions in a group", bothJava, false},
 	{"heartbeats", "fingerprint heartbeats, subscription changes, unregistration", []string{"java-5.5.0", "java-5.5.0 binary"}, false},
 	{"config-check", "client configuration check: tags and SQL92", bothJava, false},
 	{"relay", "running info, consume directly, consumer status", bothJava, false},

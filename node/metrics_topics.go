@@ -397,7 +397,7 @@ func (c *scrape) writeGroups() {
 	write(c, byGroup(problems.Lost), "peregrine_group_messages_lost_total",
 		"messages that retention deleted before the group consumed them", itself)
 	write(c, byGroup(problems.Conflicts), "peregrine_group_different_subscriptions",
-		"distinct subscriptions in a group whose members disagree, which makes them miss messages", itself)
+		"distinct subscriptions in a group whose members disagree", itself)
 	write(c, collect(c, func(add func(int64, string, ...string)) {
 		for _, g := range c.view.Groups() {
 			if c.isMaster && g.Online != nil {

@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
@@ -33,7 +34,7 @@ type Request struct {
 	Restricted bool
 	// Account is whom the entries count for that the pull adds to tables. Set it before Accept.
 	Account account.ID
-	// Conn lets a diagnosis name the member that has a queue. The caller sets it.
+	// Conn is the connection of the member that pulls. Set it before Accept.
 	Conn clients.ConnID
 
 	TopicSysFlag, GroupSysFlag int32 // for the response
@@ -43,16 +44,16 @@ type Request struct {
 	id     message.QueueID
 	queue  *store.Queue // unusedQueue if the store does not have it
 	filter *filter.Matcher
-	// inline is set if the filter came with the request. Otherwise it comes from the group's
+	// inline is set if the filter came with the request. Otherwise it comes from the member's
 	// heartbeats; see heartbeatFilter for what happens if that is older than subVersion.
 	inline         bool
 	subVersion     int64
 	isFromGoClient bool // see mayServeUnfiltered and Shutdown
 	wasHeld        bool // Park has been called
+	skipped        bool // Skip has moved Offset
 
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
-	skipped   bool         // Skip has moved Offset
 }
 
 // Queue returns the queue that r reads, or nil while its SQL92 filter has yet to be parsed.
@@ -192,7 +193,7 @@ func (s *Service) findFilter(
 	var matcher *filter.Matcher
 	r.inline = h.SysFlag&wire.PullSysFlagSubscription != 0
 	if !r.inline {
-		matcher, forbidden, err = s.heartbeatFilter(h, topic, config)
+		matcher, forbidden, err = s.heartbeatFilter(h, r.Conn, topic, config)
 	} else if err = filter.CheckType(h.ExpressionType, s.config.Load().EnablePropertyFilter); err == nil {
 		matcher, err = s.filters.Lookup(h.ExpressionType, h.Subscription)
 	}
@@ -327,7 +328,7 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	}
 	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion,
 		IsFromGoClient: r.isFromGoClient}
-	r.filter, forbidden, err = s.heartbeatFilter(&h, r.topic, r.group.Config())
+	r.filter, forbidden, err = s.heartbeatFilter(&h, r.Conn, r.topic, r.group.Config())
 	return forbidden, err
 }
 
@@ -369,9 +370,9 @@ func checkTopicPull(topic *topics.Topic, queueID int32) (forbidden int32, err *w
 	return 0, nil
 }
 
-// heartbeatFilter takes the group's subscription from its heartbeats.
+// heartbeatFilter takes the subscription of the member on conn from its heartbeats.
 func (s *Service) heartbeatFilter(
-	h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig,
+	h *wire.PullMessageHeader, conn clients.ConnID, topic *topics.Topic, config *wire.SubscriptionGroupConfig,
 ) (f *filter.Matcher, forbidden int32, err *wire.Error) {
 	group := s.clients.LookupGroup(h.ConsumerGroup)
 	if group == nil && s.mayServeUnfiltered(h, topic, config) {
@@ -388,11 +389,21 @@ func (s *Service) heartbeatFilter(
 		return nil, forbiddenSubscription, wire.NewError(wire.ResponseNoPermission,
 			"the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
 	}
-	subscription := group.Subscription(h.Topic)
+	member, _ := group.InterestOf(conn)
+	if member.Refusal != nil {
+		return nil, 0, member.Refusal
+	}
+	subscription := cmp.Or(member.Subscriptions[topic.Name()], group.Subscription(h.Topic))
 	if subscription == nil {
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotExist, "the consumer's subscription not exist\n"+topics.Hint)
 	}
-	if subscription.SubVersion < h.SubVersion {
+	isKnown := h.SubVersion <= member.Version
+	if member.Subscriptions[topic.Name()] == nil {
+		// The client has connected again, and has yet to send a heartbeat. The group's subscription
+		// will do only if the members agree.
+		isKnown = h.SubVersion <= subscription.SubVersion && !group.IsDivided()
+	}
+	if !isKnown {
 		// The heartbeat with the new subscription is still on its way, which can take 30 s. The old
 		// filter would skip messages that the consumer now wants. But clients check the tags of
 		// what they get, because the broker compares only hashes, so a consumer of tags can have

@@ -70,6 +70,20 @@ func (m *Matcher) MatchProperties(text []byte) bool {
 // All reports whether the matcher accepts every message.
 func (m *Matcher) All() bool { return m.all && m.sql == nil }
 
+// Covers reports whether m is known to select every message that other selects. Of two SQL92
+// expressions, that is known only if they have the same text.
+//
+// hot: 0 allocs.
+func (m *Matcher) Covers(other *Matcher) bool {
+	switch {
+	case m == other || m.All():
+		return true
+	case m.all || other.all:
+		return m.sql != nil && other.sql != nil && m.sql.text == other.sql.text
+	}
+	return !slices.ContainsFunc(other.codes, func(code int32) bool { return !m.Match(message.TagsCode(code)) })
+}
+
 // Expression returns the type and the text from which Cache.Lookup makes an equal matcher. m must
 // have come from a Cache.
 func (m *Matcher) Expression() (expressionType, expression string) {

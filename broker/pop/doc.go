@@ -61,7 +61,7 @@
 //
 //	poll.go, check.go, wait.go           a pop, its checks, and holding it until there is a message
 //	search.go, take.go, peek.go          choosing queues and reading messages
-//	start.go                             where a group begins
+//	start.go, members.go                 where a group begins; members with different filters
 //	ack.go, retry.go                     how a delivery ends
 //	receipts.go                          renewal, and deliveries that a client may lack
 //	subscription.go, queue.go            the state; registry.go finds it, budget.go bounds it

@@ -44,7 +44,8 @@ func open(t testing.TB, disk *faultfs.FS, settings ...string) *fixture {
 	f.produce = produce.New(produce.Options{Config: p.Config, Store: p.Store, Engine: p.Engine, Topics: p.Topics, Groups: p.Groups,
 		Locks: p.Locks, Stats: p.Stats, StoreHost: brokertest.Host})
 	var err error
-	f.Service, err = Open(Options{Config: p.Config, FS: disk, Dir: "/data/config", Store: p.Store, Appender: f.produce, Topics: p.Topics,
+	f.Service, err = Open(Options{Clients: p.Clients,
+		Config: p.Config, FS: disk, Dir: "/data/config", Store: p.Store, Appender: f.produce, Topics: p.Topics,
 		Log: p.State, Groups: p.Groups, Offsets: p.Offsets, Stats: p.Stats, Host: brokertest.Host, Journal: p.Journal(),
 		MemoryWindow: func() int64 { return 1 << 30 },
 		Ledgers:      budget.Limited(16 << 20), Logger: f.log.Logger()})

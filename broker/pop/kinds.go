@@ -49,12 +49,14 @@ type unitFilter struct {
 	tags *filter.Matcher // nil if the units do not tell
 }
 
-// unitFilter returns the part of a request's filter that applies to units.
-func (sub *subscription) unitFilter(f *filter.Matcher) unitFilter {
-	if sub.topicRef.Kind() == topics.Batched {
-		return unitFilter{} // a unit may have the tag of a batch, and not that of its message
+// unitFilter returns the part of the request's filter that applies to units.
+func (p *search) unitFilter() unitFilter {
+	// A unit may have the tag of a batch, and not that of its message. And a message that the
+	// request rejects must still be read if another member may select it.
+	if p.sub.topicRef.Kind() == topics.Batched || len(p.others) > 0 {
+		return unitFilter{}
 	}
-	return unitFilter{tags: f}
+	return unitFilter{tags: p.r.Filter}
 }
 
 // admits reports whether u has a message that may match. An inner unit has no tag to go by.

@@ -47,7 +47,8 @@ type Request struct {
 	// acknowledged, changed or released, for at most three hours (auto-renew). The front end must
 	// then call Confirm or GiveBack.
 	Owner clients.ConnID
-	// Client, if not 0, limits one connection's share of the held pops. The default is Owner.
+	// Client, if not 0, is the member that pops, and limits its share of the held pops. The default
+	// is Owner.
 	Client clients.ConnID
 	// Probe makes it a notification, which only reports whether there is a message. It ignores
 	// Count, Invisible, FromMin, AttemptsMax and Owner.
@@ -107,6 +108,7 @@ type Options struct {
 	Journal  statelog.Journal
 	Topics   *topics.Table
 	Groups   *groups.Table
+	Clients  *clients.Registry
 	Offsets  *offsets.Table
 	Stats    *stats.Table
 	Host     message.Host

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
@@ -33,6 +34,7 @@ type search struct {
 	// Valid during one run.
 	w            *scratch
 	consumer     store.Consumer
+	others       []*filter.Matcher // see findOthers
 	now          message.Millis
 	popTime      message.Millis
 	work         int  // units left to examine
@@ -88,6 +90,10 @@ func (p *search) finish(err *wire.Error) *wire.Error {
 	}
 	p.res.Found = true
 	p.count()
+	if p.sub.taken != nil {
+		close(p.sub.taken)
+		p.sub.taken = nil
+	}
 	return nil
 }
 
@@ -114,7 +120,8 @@ func (p *search) beginRun() {
 	// of lite topics does wait. It holds no lock while it reads, and a repetition would go on to
 	// another lite topic instead of using the records that were fetched for it.
 	p.consumer = store.Consumer{Group: p.sub.group, Account: p.r.Account, Count: p.r.Count, Waits: p.r.IsLite()}
-	if tags := p.sub.unitFilter(p.r.Filter).tags; tags != nil {
+	p.findOthers()
+	if tags := p.unitFilter().tags; tags != nil {
 		p.consumer.Filter = tags
 	}
 	p.res.views.Mode = p.mode
@@ -469,7 +476,7 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 	c.Expect(r.Count - len(p.res.Messages))
 
 	next := c.Offset() // the first offset that is neither taken nor skipped
-	units := p.sub.unitFilter(r.Filter)
+	units := p.unitFilter()
 	for ; !p.done() && c.Next(); next++ {
 		p.work--
 		next = c.Offset() // offsets can have gaps

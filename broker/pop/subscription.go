@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/topics"
@@ -56,12 +57,14 @@ type subscription struct {
 	missesAcks bool
 	groupRef   *groups.Group // with topicRef, detects deletion and re-creation
 	topicRef   *topics.Topic
-	queues     [3][]*queue              // by Handle.Retry and id; an element may be nil
-	readable   [3]int32                 // how many of them are open for pops
-	timeouts   timeouts                 // the deliveries that can still expire
-	alarm      alarm                    // for the first of the timeouts
-	owned      map[clients.ConnID]int64 // number of renewed deliveries by owner
-	attempts   map[string]int64         // number of queues by attempt id
+	queues     [3][]*queue                        // by Handle.Retry and id; an element may be nil
+	readable   [3]int32                           // how many of them are open for pops
+	timeouts   timeouts                           // the deliveries that can still expire
+	alarm      alarm                              // for the first of the timeouts
+	owned      map[clients.ConnID]int64           // number of renewed deliveries by owner
+	attempts   map[string]int64                   // number of queues by attempt id
+	filters    map[clients.ConnID]*filter.Matcher // of each member's latest pop
+	taken      chan struct{}                      // if set, the next pop that takes a message closes it; see passOver
 	lastPop    message.Millis
 	// Until catchesUpUntil, a search begins at the queue catchesUpAt; see search.noteProgress.
 	catchesUpUntil message.Millis
@@ -142,6 +145,7 @@ func (s *Service) newSubscription(key subKey) *subscription {
 	// The names may be parts of a larger request, which the subscription must not keep alive.
 	key = subKey{strings.Clone(key.group), strings.Clone(key.topic)}
 	sub := &subscription{s: s, subKey: key, groupName: []byte(key.group), grown: subscriptionBytes, owned: map[clients.ConnID]int64{}}
+	sub.filters = map[clients.ConnID]*filter.Matcher{}
 	for retry := range uint8(len(sub.names)) {
 		name := wire.PopRetryTopic(key.group, key.topic, retry)
 		sub.names[retry] = []byte(name)

@@ -51,8 +51,7 @@ func (p *search) take(q *queue, offset message.QueueOffset, u store.Unit, repeat
 	case p.mode == store.NonBlocking && p.filterCost > filter.LoopCostMax:
 		return p.dropUnreadable(store.ErrWouldBlock), nil
 	case fresh && !p.sub.selects(r, q.retry, &m.View): // a repeated message was selected before
-		p.res.dropLast()
-		return skipped, nil
+		return p.passOver(q, offset, &m.View), nil
 	case r.Probe:
 		p.found = true
 		return left, nil

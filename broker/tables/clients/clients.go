@@ -3,12 +3,13 @@
 // ProducerManager of Apache RocketMQ 5.5.0.
 //
 // A member is a connection, not a client id, because instances on one host may share an id. A
-// group's settings and subscriptions follow the latest heartbeat of any member. When its members or
-// topics change, every member is asked to rebalance.
+// group's settings and subscriptions follow the latest heartbeat of any member, but messages are
+// filtered by each member's own subscriptions; see filters.go. When a group's members or topics
+// change, every member is asked to rebalance.
 //
 // All methods are safe for concurrent use. LookupGroup and the methods of ConsumerGroup read
-// copy-on-write snapshots and may run on event loops. Lock order: Registry.change, then
-// Registry.mu. Neither is held while a Peer is called.
+// only briefly locked state and may run on event loops. Lock order: Registry.change, then
+// Registry.mu or ConsumerGroup.mu. None is held while a Peer is called.
 package clients
 
 import (
@@ -94,19 +95,21 @@ type membership struct {
 	bytes                int64
 }
 
-// ConsumerGroup is the live state of a group with at least one member. Its exported methods read
-// snapshots.
+// ConsumerGroup is the live state of a group with at least one member.
 type ConsumerGroup struct {
 	name          string
 	subscriptions atomic.Pointer[map[string]*filter.Subscription] // copy-on-write
 	settings      atomic.Pointer[GroupSettings]
 	outdated      atomic.Uint64 // number of calls to MarkOutdated
 	rebalances    atomic.Uint64
+	isDivided     atomic.Bool
+
+	// mu lets event loops read members and each Interest. Their writers also hold Registry.change.
+	mu sync.RWMutex
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
-	fingerprint int32             // from V2 heartbeats; 0 if none was seen
-	authors     map[string]ConnID // by topic, the connection whose subscription is in effect
+	fingerprint int32 // from V2 heartbeats; 0 if none was seen
 	// bytes is the memory of the group and its subscriptions. It counts for the member chargedTo.
 	bytes     int64
 	chargedTo ConnID
@@ -116,6 +119,9 @@ type ConsumerGroup struct {
 
 type member struct {
 	Client
+	Interest
+	bytes   int64 // see chargeMember
+	refused warning
 	// The result of declaration for the member's latest subscriptions. It is empty until the member
 	// sends some.
 	declared string
@@ -199,10 +205,17 @@ func (r *Registry) find(group string) *ConsumerGroup { return r.LookupGroup([]by
 // ConsumerIDs returns the client ids of a group's members, sorted and each once. A client that has
 // connected again may still have its old connection, and takes only the first share of the queues
 // for its id. Apache RocketMQ lists it twice, which leaves the second share without a consumer.
+// Members that wait are left out; see filters.go.
 func (r *Registry) ConsumerIDs(group string) (ids []string) {
-	for _, m := range r.Consumers(group) {
-		ids = append(ids, m.ID)
+	r.change.Lock()
+	if g := r.find(group); g != nil {
+		for _, m := range g.members {
+			if m.Refusal == nil {
+				ids = append(ids, m.ID)
+			}
+		}
 	}
+	r.change.Unlock()
 	slices.Sort(ids)
 	return slices.Compact(ids)
 }

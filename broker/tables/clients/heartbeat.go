@@ -45,14 +45,16 @@ func (r *Registry) Heartbeat(b *Heartbeat) (subscriptionChanged bool) {
 		if g == nil {
 			continue
 		}
-		if m := g.members[b.Client.Conn]; !(v2 && b.WithoutSub) {
+		m := g.members[b.Client.Conn]
+		if !(v2 && b.WithoutSub) {
 			m.outdated = g.outdated.Load()
 			topicsChanged, rewritten := r.subscribe(g, data, &b.Client)
 			isNew = topicsChanged || isNew
 			resubscribed = append(resubscribed, rewritten...)
-		} else if len(*g.subscriptions.Load()) == 0 || m.outdated != g.outdated.Load() {
+		} else if len(*g.subscriptions.Load()) == 0 || m.declared == "" || m.outdated != g.outdated.Load() {
 			subscriptionChanged = true
 		}
+		r.chargeMember(g, m)
 		if !(v2 && b.WithoutSub) || g.bytes == 0 {
 			r.chargeGroup(g, b.Client.Conn)
 		}
@@ -99,7 +101,9 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 			g.subscriptions.Store(&map[string]*filter.Subscription{})
 		}
 		known = &member{joined: b.Client.LastSeen}
+		g.mu.Lock()
 		g.members[b.Client.Conn] = known
+		g.mu.Unlock()
 		isNew = true
 	} else {
 		r.charge(known.Conn, -memberSize(g.name, &known.Client))
@@ -178,76 +182,55 @@ func (r *Registry) admit(b *Heartbeat, group string, producer bool) bool {
 	return true
 }
 
-// subscribe replaces the group's subscriptions with those in the heartbeat. An existing
-// subscription is replaced by a newer version. Versions are client clocks, which can step back, so
-// any different expression replaces one that came from the same connection or a former member.
-// It returns whether the set of topics changed,
-// and the topics whose expression changed. As observed on 5.5.0, only the former triggers a
-// rebalance.
+// subscribe stores the subscriptions of a member, and makes them the group's. Where the members
+// differ, the group keeps the filter with the highest version. subscribe returns whether the set of
+// topics or the list of members has changed, and the topics in which a filter has changed. As
+// observed on 5.5.0, only the former triggers a rebalance.
 func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Client) (changed bool, rewritten []string) {
-	old := *g.subscriptions.Load()
-	wanted := data.SubscriptionDataSet
-	if len(wanted) > TopicsPerGroupMax {
-		wanted = wanted[:TopicsPerGroupMax]
-	}
+	wanted := data.SubscriptionDataSet[:min(len(data.SubscriptionDataSet), TopicsPerGroupMax)]
+	m := g.members[from.Conn]
+	before := m.Subscriptions
+	isReseated := g.declare(m, wanted)
+	r.warnOnConflict(g, from)
+
+	old := g.Subscriptions()
 	fresh := make(map[string]*filter.Subscription, len(wanted))
-	authors := make(map[string]ConnID, len(wanted))
-	replaced := false
-	for i := range wanted {
-		s := &wanted[i]
-		had, author := old[s.Topic], g.authors[s.Topic]
-		own := author == from.Conn || g.members[author] == nil
-		if duplicate := fresh[s.Topic]; duplicate != nil {
-			had = duplicate
-			author = authors[s.Topic]
-			own = false
+	for _, s := range wanted {
+		differs := func(had *filter.Subscription) bool {
+			return had != nil && (s.SubString != had.SubString || s.ExpressionType != had.ExpressionType)
 		}
-		authors[s.Topic] = from.Conn
-		switch {
-		case had == nil:
-			fresh[s.Topic] = filter.NewSubscription(*s)
-			changed = true
-		case s.SubVersion > had.SubVersion, own && (s.SubString != had.SubString || s.ExpressionType != had.ExpressionType):
-			fresh[s.Topic] = filter.NewSubscription(*s)
-			// Keep the higher version. Pulls may carry either version, and a pull with a higher
-			// version than the broker's would be rejected.
-			fresh[s.Topic].SubVersion = max(s.SubVersion, had.SubVersion)
-			replaced = true
-			if s.SubString != had.SubString || s.ExpressionType != had.ExpressionType {
-				rewritten = append(rewritten, s.Topic)
-			}
-		default:
+		had := cmp.Or(fresh[s.Topic], old[s.Topic])
+		if differs(cmp.Or(before[s.Topic], had)) {
+			rewritten = append(rewritten, s.Topic)
+		}
+		// Versions are client clocks, which can step back. Keep the higher version, because a pull
+		// with a higher version than the broker's would be rejected.
+		if had != nil && s.SubVersion <= had.SubVersion && (g.IsDivided() || !differs(had)) {
 			fresh[s.Topic] = had
-			if !own {
-				authors[s.Topic] = author
-			}
+			continue
 		}
-	}
-	for topic := range old {
-		if fresh[topic] == nil {
-			changed = true
+		if had != nil {
+			s.SubVersion = max(s.SubVersion, had.SubVersion)
 		}
+		fresh[s.Topic] = filter.NewSubscription(s)
+		changed = changed || had == nil
 	}
-	g.authors = authors
-	if changed || replaced {
-		g.subscriptions.Store(&fresh)
-	}
-	r.warnOnConflict(g, wanted, from)
-	return changed, rewritten
+	g.subscriptions.Store(&fresh)
+	return changed || len(fresh) != len(old) || isReseated, rewritten
 }
 
-// warnOnConflict logs a warning if two members have different subscriptions. That is allowed, but
-// the group silently loses messages.
-func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionData, from *Client) {
+// warnOnConflict logs a warning if two members have different subscriptions. That is normal
+// during a deployment, and otherwise a mistake.
+func (r *Registry) warnOnConflict(g *ConsumerGroup, from *Client) {
 	m := g.members[from.Conn]
-	m.declared, m.retries = declaration(g.name, wanted)
 	var mixed *member
 	for _, other := range g.members {
 		switch {
 		case other.declared == "":
 		case other.declared != m.declared:
+			g.isDivided.Store(true)
 			if suppressed, write := g.conflict.due(from.LastSeen); write {
-				r.logger.Warn("members of a consumer group subscribe differently and may lose messages",
+				r.logger.Warn("members of a consumer group subscribe differently",
 					"group", g.name, "client", from.ID, "subscribes", names.Quote(m.declared), "other", other.ID,
 					"otherSubscribes", names.Quote(other.declared), "suppressed", suppressed)
 			}
@@ -256,6 +239,7 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, wanted []wire.SubscriptionDa
 			mixed = other
 		}
 	}
+	g.isDivided.Store(false)
 	if mixed == nil {
 		return
 	}
@@ -323,21 +307,16 @@ func (r *Registry) Conflicting() []Conflict {
 	defer r.mu.RUnlock()
 	var list []Conflict
 	for name, g := range r.consumers {
-		first := ""
-		var others map[string]bool // rarely needed
-		for _, m := range g.members {
-			switch {
-			case first == "":
-				first = m.declared
-			case m.declared == "" || m.declared == first:
-			case others == nil:
-				others = map[string]bool{m.declared: true}
-			default:
-				others[m.declared] = true
-			}
+		if !g.IsDivided() {
+			continue
 		}
-		if len(others) > 0 {
-			list = append(list, Conflict{name, 1 + len(others)})
+		declarations := map[string]bool{}
+		for _, m := range g.members {
+			declarations[m.declared] = true
+		}
+		delete(declarations, "")
+		if len(declarations) > 1 {
+			list = append(list, Conflict{name, len(declarations)})
 		}
 	}
 	slices.SortFunc(list, func(a, b Conflict) int { return strings.Compare(a.Group, b.Group) })

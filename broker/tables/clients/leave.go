@@ -114,8 +114,11 @@ func (r *Registry) RemoveRevoked() {
 func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain bool) {
 	delete(m.consumers, group)
 	g := r.find(group)
-	r.charge(conn, -memberSize(group, &g.members[conn].Client))
+	r.charge(conn, -memberSize(group, &g.members[conn].Client)-g.members[conn].bytes)
+	g.mu.Lock()
 	delete(g.members, conn)
+	g.mu.Unlock()
+	g.seatWaiting()
 	for other := range g.members {
 		if g.chargedTo == conn {
 			r.chargeGroup(g, other)

@@ -144,6 +144,26 @@ func (r *Registry) chargeGroup(g *ConsumerGroup, conn ConnID) {
 	r.charge(conn, g.bytes)
 }
 
+// chargeMember makes each different set of subscriptions in a group count for one of the members
+// that share it. While all members agree, the charge of the group stands for theirs. The caller
+// holds change.
+func (r *Registry) chargeMember(g *ConsumerGroup, m *member) {
+	r.charge(m.Conn, -m.bytes)
+	m.bytes = 0
+	if !g.IsDivided() {
+		return
+	}
+	for _, other := range g.members {
+		if other.bytes > 0 && other.declared == m.declared {
+			return
+		}
+	}
+	for _, s := range m.Subscriptions {
+		m.bytes += subscriptionSize(&s.SubscriptionData)
+	}
+	r.charge(m.Conn, m.bytes)
+}
+
 // evict removes the largest connections until the registry has at most limit bytes. It returns the
 // peers to close and the groups to notify. The caller holds change.
 func (r *Registry) evict(limit int64) (peers []Peer, changed []string) {
@@ -164,7 +184,6 @@ func (r *Registry) evict(limit int64) (peers []Peer, changed []string) {
 			// memory would be charged to another member of the group, which would be evicted next.
 			if g := r.find(group); g.chargedTo == c.Value {
 				g.subscriptions.Store(&map[string]*filter.Subscription{})
-				g.authors = nil
 			}
 		}
 		peers = append(peers, m.peer)

@@ -183,13 +183,12 @@ func TestRareTagsArrivePromptly(t *testing.T) {
 	})
 }
 
-// A held pull uses the group's current subscription. With its old filter it would time out and then
+// A held pull uses its member's current subscription. With its old filter it would time out and then
 // skip the newly subscribed message.
-func TestHeldPullFollowsItsGroupsSubscription(t *testing.T) {
+func TestHeldPullFollowsItsMembersSubscription(t *testing.T) {
 	Shapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With(SmallFiles))
-		consumer, other, producer := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON),
-			Dial(t, b.Addr, wire.EncodingJSON)
+		consumer, producer := b.Connect(), b.Connect()
 		producer.CreateTopic("T", 2)
 		consumer.Join("g", "consumer", "T", "old", 1)
 		h := HeldPullHeader("T", 1, 0, "")
@@ -201,11 +200,13 @@ func TestHeldPullFollowsItsGroupsSubscription(t *testing.T) {
 		if held := b.Stats().Held; held != 1 {
 			t.Fatalf("%d pulls are held, although the group does not subscribe to the tag yet", held)
 		}
-		other.Join("g", "other", "T", "new", 2)
+		consumer.Write(wire.AppendRequest(nil, consumer.Encoding, wire.RequestHeartBeat, 101, 0, wire.LanguageJava, wire.Version, nil,
+			[]byte(`{"clientID":"consumer","consumerDataSet":[{"groupName":"g","subscriptionDataSet":`+
+				`[{"topic":"T","subString":"new","tagsSet":["new"],"subVersion":2}]}]}`)))
 		for {
 			cmd := consumer.Receive()
-			if !cmd.IsResponse() {
-				continue // rebalance notification
+			if !cmd.IsResponse() || cmd.Opaque == 101 {
+				continue // a rebalance notification, or the response to the heartbeat
 			}
 			if got := Records(t, cmd.Body); cmd.Opaque != 100 || len(got) != 1 || string(got[0].Body) != "m" {
 				t.Errorf("response to %d: code %d %s with %d messages", cmd.Opaque, cmd.Code, cmd.Remark, len(got))

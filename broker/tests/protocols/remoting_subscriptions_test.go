@@ -10,8 +10,7 @@ import (
 	"peregrine/wire"
 )
 
-// If members subscribe differently, the last heartbeat wins, as in Apache RocketMQ, and one of them
-// loses messages. The conflict is logged and reported until it is resolved.
+// If members subscribe differently, the conflict is logged and reported until it is resolved.
 func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	b := Start(t, With(SmallFiles))
 	one, two, producer := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
@@ -42,8 +41,8 @@ func TestGroupsWithDifferentSubscriptionsAreListed(t *testing.T) {
 	for !cmd.IsResponse() {
 		cmd = one.Receive()
 	}
-	if got := Records(t, cmd.Body); len(got) != 1 || string(got[0].Body) != "tag2" {
-		t.Errorf("member 1 got %d messages, want those that member 2 subscribes to", len(got))
+	if got := Records(t, cmd.Body); len(got) != 1 || string(got[0].Body) != "tag1" {
+		t.Errorf("member 1 got %d messages, want those that it subscribes to", len(got))
 	}
 	three := Dial(t, b.Addr, wire.EncodingJSON)
 	three.Join("g", "member-3", "U", "*", 3)

@@ -14,7 +14,6 @@ import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueAverage
 import org.apache.rocketmq.client.consumer.rebalance.AllocateMessageQueueConsistentHash;
 import org.apache.rocketmq.client.impl.factory.MQClientInstance;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
-import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageQueue;
 import org.apache.rocketmq.tools.admin.DefaultMQAdminExt;
 
@@ -64,51 +63,6 @@ final class GroupScenarios {
 
     private static String id(DefaultMQPushConsumer consumer) {
         return consumer.getDefaultMQPushConsumerImpl().getmQClientFactory().getClientId();
-    }
-
-    /**
-     * Two members with one queue each subscribe to different tags. The broker filters by the latest
-     * subscription.
-     */
-    static void subscriptions(Session session) throws Exception {
-        String topic = session.topic("t");
-        String group = session.group("g");
-        DefaultMQProducer producer = session.producer();
-        session.createTopic(producer, topic, 2);
-        DefaultMQPushConsumer a = session.consumer("A", group, topic, "red");
-        a.start();
-        DefaultMQPushConsumer b = session.consumer("B", group, topic, "blue");
-        b.start();
-        long ms = session.until(Session.WAIT_MS, () -> PushScenarios.queues(a, topic).size() == 1 && PushScenarios.queues(b, topic).size() == 1);
-        PushScenarios.assigned(session, "both", ms, topic, a, b);
-        session.awaitQuiet(); // every rebalance resends the subscription
-        DefaultMQAdminExt admin = session.admin();
-        last(session, admin, producer, b, "blue", 0);
-        last(session, admin, producer, a, "red", 40);
-    }
-
-    private static void last(Session session, DefaultMQAdminExt admin, DefaultMQProducer producer, DefaultMQPushConsumer who, String tag, int from) throws Exception {
-        String topic = session.topic("t");
-        session.report.event("phase", "name", tag + " last");
-        who.subscribe(topic, tag);
-        session.until(Session.WAIT_MS, () -> tag.equals(wanted(admin, session.group("g"), topic)));
-        session.reportQuery(tag + " last", () -> wanted(admin, session.group("g"), topic));
-        List<MessageQueue> queues = new ArrayList<>(producer.fetchPublishMessageQueues(topic));
-        Collections.sort(queues);
-        int before = session.arrivals();
-        String other = tag.equals("red") ? "blue" : "red";
-        for (int i = from; i < from + 40; i++) {
-            // End each queue with a matching message, so that no filtered one is left for the next
-            // subscription.
-            Message message = session.message(topic, i % 2 == 0 ? other : tag, i, 64);
-            session.sent(message, producer.send(message, queues.get(i / 2 % 2)), "sync");
-        }
-        session.awaitArrivals(before + 10);
-        session.awaitQuiet();
-    }
-
-    private static String wanted(DefaultMQAdminExt admin, String group, String topic) throws Exception {
-        return admin.examineConsumerConnectionInfo(group).getSubscriptionTable().get(topic).getSubString();
     }
 
     /** Heartbeats with a fingerprint instead of subscriptions. Not supported by 4.9.4. */

@@ -65,7 +65,6 @@ public final class Main {
         all.put("where", OffsetScenarios::where);
         all.put("trimmed", OffsetScenarios::trimmed);
         all.put("strategies", GroupScenarios::strategies);
-        all.put("subscriptions", GroupScenarios::subscriptions);
         all.put("heartbeats", GroupScenarios::heartbeats);
         all.put("config-check", GroupScenarios::configCheck);
         all.put("relay", AdminScenarios::relay);
