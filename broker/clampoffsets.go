@@ -13,6 +13,7 @@ func (b *Broker) recoverOffsets() error {
 	// Lite topics come first, because clampOffsets resets the value of AsOf.
 	b.lite.ClampOffsets(b.offsets.AsOf())
 	b.clampOffsets(true)
+	b.fetch.NoteForks()
 
 	// Save the lowered offsets now. Otherwise a crash could bring back an offset that was too high,
 	// and once new messages have filled the queue up to it, that offset would look valid. A failure

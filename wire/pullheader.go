@@ -2,9 +2,10 @@ package wire
 
 // Bits of PullMessageHeader.SysFlag (org.apache.rocketmq.common.sysflag.PullSysFlag).
 const (
-	PullSysFlagCommitOffset int32 = 0x1 // commit CommitOffset for the group
-	PullSysFlagSuspend      int32 = 0x2 // the request may be held
-	PullSysFlagSubscription int32 = 0x4 // filter by this request's expression, not the heartbeat's
+	PullSysFlagCommitOffset int32 = 0x1  // commit CommitOffset for the group
+	PullSysFlagSuspend      int32 = 0x2  // the request may be held
+	PullSysFlagSubscription int32 = 0x4  // filter by this request's expression, not the heartbeat's
+	PullSysFlagLitePull     int32 = 0x10 // the request is from a lite pull consumer
 )
 
 // PullMessageHeader is the header of PULL_MESSAGE and LITE_PULL_MESSAGE (PullMessageRequestHeader).

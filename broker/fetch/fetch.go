@@ -6,8 +6,8 @@
 // finds nothing, it may park the request in the long-poll table; after the wake-up it calls
 // Revalidate and scans again. A Blocking scan must be preceded by Prepare.
 //
-// request.go and scan.go are the ordinary pull. sql.go adds SQL92 filters, and kinds.go the
-// optional store kinds.
+// request.go and scan.go are the ordinary pull. sql.go adds SQL92 filters, kinds.go the optional
+// store kinds, and stale.go the queues that have become shorter.
 package fetch
 
 import (
@@ -58,6 +58,7 @@ type Service struct {
 	queues      *budget.Pool                  // see findQueue
 	spareQueues *account.Slots                // what tenants may add beyond the limit of queues
 	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
+	forks       atomic.Pointer[forks]         // nil until the broker is the master
 	slave       atomic.Bool                   // see SetSlave
 	rejection   atomic.Pointer[wire.Error]    // see Reject
 	stopping    atomic.Bool                   // see Shutdown
@@ -106,7 +107,7 @@ func (s *Service) Delivered(r *Request, res *Result) {
 	}
 	if !r.footprint.noPosition {
 		var resetClient uint32
-		if res.Status == StatusOffsetReset {
+		if res.Status == StatusOffsetReset || r.rewound != StatusFound {
 			resetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
 		}
 		s.pulled.Advance(r.Account, uint32(r.Conn), r.group.NameBytes(), r.topic.NameBytes(), r.id, r.Offset, res.Next, resetClient)

@@ -36,6 +36,8 @@ type Request struct {
 	Account account.ID
 	// Conn is the connection of the member that pulls. Set it before Accept.
 	Conn clients.ConnID
+	// SoughtAt is as in Position. Set it before Accept.
+	SoughtAt message.PhyOffset
 
 	TopicSysFlag, GroupSysFlag int32 // for the response
 
@@ -48,9 +50,10 @@ type Request struct {
 	// heartbeats; see heartbeatFilter for what happens if that is older than subVersion.
 	inline         bool
 	subVersion     int64
-	isFromGoClient bool // see mayServeUnfiltered and Shutdown
-	wasHeld        bool // Park has been called
-	skipped        bool // Skip has moved Offset
+	isFromGoClient bool   // see mayServeUnfiltered and Shutdown
+	wasHeld        bool   // Park has been called
+	skipped        bool   // Skip has moved Offset
+	rewound        Status // the response if rewindIfStale has moved Offset, and else StatusFound
 
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
@@ -166,6 +169,10 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 	}
 	s.fill(r, h, topic, group)
 	r.GroupSysFlag = groupConfig.GroupSysFlag
+	r.rewound = s.rewindIfStale(r, h, lite)
+	if r.rewound != StatusFound {
+		return 0, nil
+	}
 	return 0, s.commitOffset(r, h)
 }
 

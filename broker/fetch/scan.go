@@ -144,6 +144,11 @@ func (s *Service) scan(r *Request, mode store.ReadMode, res *Result) error {
 		res.Next = offset
 		return nil
 	}
+	if r.rewound != StatusFound {
+		res.Status = r.rewound
+		res.Next = r.Offset
+		return nil
+	}
 	// An orderly consumer of the Java client 4.9.4 pulls at offset -1 if its query of the group's
 	// offset has timed out. Correct that to the group's offset. If it were corrected to the start
 	// of the queue, the consumer would commit that start, and its group would repeat the whole

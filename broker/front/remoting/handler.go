@@ -1,6 +1,8 @@
 package remoting
 
 import (
+	"sync/atomic"
+
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/produce"
@@ -13,7 +15,8 @@ type conn struct {
 	server *Server
 	loop   *loopState
 
-	lacksNamespace bool // see admitNamespace; only the loop uses it
+	lacksNamespace bool         // see admitNamespace; only the loop uses it
+	soughtAt       atomic.Int64 // see fetch.Position
 }
 
 func (s *Server) serve(port frontend.Port, lane frontend.Lane) {

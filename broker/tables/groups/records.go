@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"hash/crc32"
 	"maps"
-	"slices"
 
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
@@ -57,10 +56,22 @@ type deletion struct {
 // deleted it. It knows only the latest deletions that this process has applied, which suffices to
 // complete a deletion that a crash or a failover has interrupted.
 func (t *Table) IsDeletedAfter(name string, at message.PhyOffset) bool {
-	hash := crc32.ChecksumIEEE([]byte(name))
+	return t.Find(name) == nil && t.DeletedAt([]byte(name)) > at
+}
+
+// DeletedAt returns the log offset of the latest known deletion of a group of this name, or 0.
+//
+// hot: 0 allocs.
+func (t *Table) DeletedAt(name []byte) (at message.PhyOffset) {
+	hash := crc32.ChecksumIEEE(name)
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.byName[name] == nil && slices.ContainsFunc(t.deletions, func(d deletion) bool { return d.hash == hash && d.at > at })
+	for _, d := range t.deletions {
+		if d.hash == hash {
+			at = d.at
+		}
+	}
+	return at
 }
 
 // remove deletes a group, if it exists. The caller holds admin.

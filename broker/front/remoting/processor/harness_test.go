@@ -14,6 +14,7 @@ import (
 
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
+	"peregrine/broker/fetch"
 	"peregrine/broker/front/remoting/relay"
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
@@ -280,7 +281,7 @@ func (b *fixture) send(topic string, id message.QueueID, body string) {
 // request wraps cmd as a request from the connection in slot.
 func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Request {
 	peer := b.deps.Relay.Peer(netio.ConnRef{Slot: slot, Gen: 1})
-	return &Request{Context: b.t.Context(),
+	return &Request{Context: b.t.Context(), SoughtAt: new(atomic.Int64),
 		Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
 }
 
@@ -288,3 +289,5 @@ func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Reques
 func (*fixture) AppendFromLoop([]store.Message) (message.PhyOffset, error) {
 	panic("a processor has appended as a loop")
 }
+
+func (*fixture) IsStale(*fetch.Position) (message.QueueOffset, bool) { return 0, false }

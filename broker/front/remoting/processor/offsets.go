@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/broker/fetch"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
@@ -75,10 +76,10 @@ func (s *service) noteHistory(by account.ID, group, topic string) {
 	}
 
 	// Mark the old queues, so that they are not later mistaken for queues that were added after the
-	// group had begun. A topic with only one queue needs no mark.
+	// group had begun.
 	queues := t.Config().ReadQueueNums
 	for _, q := range s.Store.QueuesOf(topic) {
-		if queues > 1 && int32(q.ID()) < queues && !s.beginsInMemory(q) {
+		if int32(q.ID()) < queues && !s.beginsInMemory(q) {
 			s.Offsets.LeaveUndecided(by, g, t, q.ID())
 		}
 	}
@@ -118,6 +119,21 @@ func (s *service) predatesReset(from clients.ConnID, group *groups.Group, topic 
 	return !hasFollowed && client != clients.NoMember // an administrator's tool is no member
 }
 
+// isStaleCommit reports whether a consumer commits a position from before its queue became shorter.
+// A consumer that has just connected again is no member yet, but its periodic commits are one-way.
+// An administrator's tool waits for the response, and may commit any offset.
+func (s *service) isStaleCommit(r *Request, group *groups.Group, topic *topics.Topic, h *wire.UpdateConsumerOffsetRequestHeader) bool {
+	_, isMember := s.Clients.LookupGroup(group.NameBytes()).InterestOf(r.Conn)
+	if !isMember && !r.Cmd.IsOneway() {
+		return false
+	}
+	id := message.QueueID(h.QueueID)
+	_, isStale := s.Fetch.IsStale(&fetch.Position{Account: r.Access.Account(), Group: group, Topic: topic, ID: id,
+		Offset: message.QueueOffset(h.CommitOffset), SoughtAt: message.PhyOffset(r.SoughtAt.Load())})
+	// A consumer that was sent back goes on committing its old position for some seconds.
+	return isStale || (r.Cmd.IsOneway() && s.Pulled.EndsWithReset(group.NameBytes(), topic.NameBytes(), id))
+}
+
 // updateOffset serves UPDATE_CONSUMER_OFFSET (15). The offset may move backwards.
 func (s *service) updateOffset(r *Request) wire.Reply {
 	var h wire.UpdateConsumerOffsetRequestHeader
@@ -154,6 +170,9 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	}
 	if s.predatesReset(r.Conn, group, topic, message.QueueID(h.QueueID)) {
 		return reply(wire.ResponseSuccess, "Offset has been previously reset")
+	}
+	if s.isStaleCommit(r, group, topic, &h) {
+		return reply(wire.ResponseSuccess, "the offset is ignored, because it is from before the queue became shorter")
 	}
 	// Use adminAccount, which holds a Super user to no share. A slave passes on the commits of all
 	// tenants as one Super user.
@@ -230,6 +249,7 @@ func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.D
 
 // maxOffset serves GET_MAX_OFFSET (30).
 func (s *service) maxOffset(r *Request, h wire.GetMaxOffsetRequestHeader) wire.Reply {
+	r.SoughtAt.Store(int64(s.Store.Wrote()))
 	return s.queueBound(r, h.Topic, h.QueueID, (*store.Queue).Max)
 }
 
@@ -267,6 +287,7 @@ func (s *service) searchOffset(r *Request, h wire.SearchOffsetRequestHeader) wir
 	if err := s.toPhysical(r, h.Topic, &h.QueueID); err != nil {
 		return err.Reply()
 	}
+	r.SoughtAt.Store(int64(s.Store.Wrote()))
 	offset := message.QueueOffset(0)
 	q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))
 	if h.LiteTopic != "" {

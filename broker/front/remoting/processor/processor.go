@@ -19,6 +19,7 @@ import (
 
 	"peregrine/broker/cluster"
 	"peregrine/broker/delay"
+	"peregrine/broker/fetch"
 	"peregrine/broker/front/remoting/relay"
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
@@ -131,6 +132,7 @@ type Producer interface {
 
 // Fetcher is the part of fetch.Service that processors use.
 type Fetcher interface {
+	IsStale(*fetch.Position) (fork message.QueueOffset, isStale bool)
 	WakeQueue(topic string, id message.QueueID)
 	MemoryWindow() int64
 }
@@ -149,6 +151,8 @@ type Request struct {
 	Remote, Claimed netip.AddrPort
 	// Forwarded means that the client is connected to another node.
 	Forwarded bool
+	// SoughtAt belongs to the connection; see fetch.Position.
+	SoughtAt *atomic.Int64
 	// Later makes the response asynchronous. The processor calls Later, returns Pending, and then
 	// calls the returned function once, from any goroutine.
 	Later func() func(wire.Reply)

@@ -1,0 +1,88 @@
+package protocols
+
+import (
+	"testing"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+// committingPull is a pull of a push consumer that has finished the messages before committed.
+func committingPull(offset, committed int64) *wire.PullMessageHeader {
+	h := pushPull(offset, 1)
+	h.SysFlag, h.CommitOffset = wire.PullSysFlagCommitOffset, committed
+	return h
+}
+
+// commitOneway commits as a consumer does every few seconds, and returns the group's offset.
+func commitOneway(c *Client, offset int64) string {
+	h := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", CommitOffset: offset}
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestUpdateConsumerOffset, c.Next(), wire.FlagOneway, wire.LanguageJava, wire.Version,
+		h, nil))
+	c.MustCall(wire.RequestGetMinOffset, wire.TopicQueueRequestHeader{Topic: "T"}, "") // it waits for the commit
+	query := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}
+	stored, _ := c.MustCall(wire.RequestQueryConsumerOffset, query, "").GetExt("offset")
+	return string(stored)
+}
+
+func TestConsumerOfARecreatedTopicContinuesAtItsStart(t *testing.T) {
+	t.Parallel()
+	for name, bodies := range map[string][]string{"shorter": {"n1"}, "as long": {"n1", "n2"}, "longer": {"n1", "n2", "n3"}} {
+		t.Run(name, func(t *testing.T) {
+			b := Start(t)
+			sendTagged(b, "o1", "o2")
+			c := joinWithTags(b, "a", 1, "*")
+			c.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, "")
+			ExpectPull(t, c.Pull(pushPull(0, 1)), "code 0 next 2 o1 o2")
+			b.Connect().DeleteTopic("T")
+			sendTagged(b, bodies...)
+
+			testutil.Equal(t, "the offset after a stale commit", commitOneway(c, 2), "0")
+			ExpectPull(t, c.Pull(committingPull(2, 2)), "code 21 next 0")
+			testutil.Equal(t, "the offset after a late commit", commitOneway(b.Connect(), 2), "0")
+			_, next, _ := PullResult(t, c.Pull(committingPull(0, 0)))
+			testutil.Equal(t, "the next offset", next, int64(len(bodies)))
+			testutil.Equal(t, "the offset after a valid commit", commitOneway(c, 1), "1")
+		})
+	}
+}
+
+func TestConsumerContinuesWhereTheLogWasCut(t *testing.T) {
+	t.Parallel()
+	// The consumer has pulled five messages. The broker has kept three, and stored four more.
+	for _, c := range []struct {
+		name       string
+		prepare    func(*Client)
+		pull, want int64
+		committed  int64
+		code       wire.ResponseCode
+	}{
+		{name: "finished", pull: 5, committed: 5, code: wire.ResponsePullOffsetMoved, want: 3},
+		{name: "unfinished", pull: 5, committed: 2, code: wire.ResponsePullOffsetMoved, want: 2},
+		{name: "not beyond the cut", pull: 3, committed: 2, want: 7},
+		{name: "sought", pull: 5, committed: 5, want: 7, prepare: func(c *Client) {
+			c.MustCall(wire.RequestSearchOffsetByTimestamp, wire.SearchOffsetRequestHeader{Topic: "T"}, "")
+		}},
+		{name: "deleted group", pull: 5, committed: 5, want: 7, prepare: func(c *Client) {
+			c.Pull(pushPull(3, 1))
+			c.MustCall(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G", CleanOffset: true}, "")
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			b := Start(t, OnDisk(faultfs.New()))
+			sendTagged(b, "o1", "o2", "o3")
+			ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(committingPull(1, 1)), "code 0 next 3 o2 o3")
+			b.Restart(b.Disk)
+			sendTagged(b, "n1", "n2", "n3", "n4")
+			consumer := joinWithTags(b, "a", 1, "*")
+			if c.prepare != nil {
+				c.prepare(consumer)
+			}
+			code, next, _ := PullResult(t, consumer.Pull(committingPull(c.pull, c.committed)))
+			testutil.Equal(t, "the code", code, c.code)
+			testutil.Equal(t, "the next offset", next, c.want)
+		})
+	}
+}
