@@ -1,0 +1,258 @@
+//go:build full
+
+package clients
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"peregrine/interop"
+)
+
+// These tests show with real clients that a group skips nothing that it has asked for. The programs
+// Members.java, go/members and sdk/go/members read lines such as "push MEMBER GROUP TOPIC FILTER
+// NAMESPACE" and "stop MEMBER", and answer as Lite.java does. The first word may also be lite or
+// grpc. Each delivery prints "got GROUP MEMBER TOPIC BODY".
+
+// memberRun is a broker with one of those programs.
+type memberRun struct {
+	*consumerRun
+	broker *interop.Peregrine
+	kind   string
+}
+
+// eachClient runs a test for each client, which is a kind of consumer and a version or "go".
+func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients ...string) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	for _, client := range clients {
+		t.Run(client, func(t *testing.T) {
+			t.Parallel()
+			kind, version, _ := strings.Cut(client, "-")
+			broker := interop.StartBroker(t, interop.BrokerConfig{Name: "members", Values: conf}, true).(*interop.Peregrine)
+			r := &memberRun{newConsumerRun(t, broker.NameServer()), broker, kind}
+			r.launchMembers(version)
+			run(r)
+		})
+	}
+}
+
+func (r *memberRun) launchMembers(version string) {
+	t := r.t
+	if version != "go" {
+		remoting := interop.Need(t, "members", func() (string, error) { return interop.Tools.ClientClassPath(version) })
+		sdk := interop.Need(t, "members", func() (string, error) { return interop.Tools.SDKJars("5.2.2") })
+		r.launch(sdk+":"+remoting, filepath.Join(interop.Tools.Root, "java", "Members.java"), r.broker.NameServer(), r.broker.GRPCAddr())
+		return
+	}
+	source := map[string]string{"push": "go/members", "grpc": "sdk/go/members"}[r.kind]
+	binary := interop.Need(t, "members", func() (string, error) { return interop.Tools.BuildGo(source, interop.SuiteDir) })
+	dir := t.TempDir()
+	cmd := interop.Command(dir, binary, r.broker.NameServer(), r.broker.GRPCAddr())
+	cmd.Env = append(cmd.Env, "rocketmq.client.logRoot="+dir)
+	var err error
+	r.process, err = interop.StartProcess("members", filepath.Join(dir, "client.log"), cmd, r.note)
+	interop.Must(t, err)
+	t.Cleanup(r.process.Kill)
+}
+
+// join starts a member of the group G for the topic T.
+func (r *memberRun) join(member, filter string) { r.do("%s %s G T %s ", r.kind, member, filter) }
+
+// put sends the bodies PREFIX0 and so on to the first queues of T in turn, and returns them.
+func (r *memberRun) put(tag, prefix string, count, queues int) (bodies []string) {
+	c, err := interop.DialRaw(r.broker.Addr())
+	interop.Must(r.t, err)
+	defer c.Close()
+	for n := range count {
+		body := fmt.Sprint(prefix, n)
+		properties := "UNIQ_KEY\x01" + body + "\x02TAGS\x01" + tag + "\x02__SHARDINGKEY\x01key\x02"
+		if cmd, err := c.Send(interop.SendHeader("T", int32(n%queues), properties), []byte(body)); err != nil || cmd.Code != 0 {
+			r.t.Fatalf("sending %s: %+v, %v", body, cmd, err)
+		}
+		bodies = append(bodies, body)
+	}
+	return bodies
+}
+
+func (r *memberRun) received(by string) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.got[by+" T"])
+}
+
+// awaitAll waits until a member or a group has received some messages, in any order.
+func (r *memberRun) awaitAll(by string, bodies ...[]string) {
+	r.t.Helper()
+	interop.Await(r.t, "the messages of "+by, func() error {
+		got := r.received(by)
+		missing := slices.DeleteFunc(slices.Concat(bodies...), func(body string) bool { return slices.Contains(got, body) })
+		return interop.Unless(len(missing) == 0, "%v are missing", missing)
+	})
+}
+
+// awaitWork sends messages with a tag until a member gets one, and checks that the group gets all.
+func (r *memberRun) awaitWork(member, tag string) {
+	r.t.Helper()
+	before, round := len(r.received(member)), 0
+	interop.Await(r.t, "a message for "+member, func() error {
+		round++
+		r.awaitAll("G", r.put(tag, fmt.Sprint(member, before, "-", round, "-"), 4, 4))
+		return interop.Unless(len(r.received(member)) > before, "it has got nothing")
+	})
+}
+
+// awaitClientLog waits until the client has logged a text.
+func (r *memberRun) awaitClientLog(text string) {
+	r.t.Helper()
+	interop.Await(r.t, "the client's log", func() error {
+		files, _ := filepath.Glob(filepath.Join(filepath.Dir(r.process.LogFile), "logs", "*", "*.log"))
+		return interop.Unless(slices.ContainsFunc(append(files, r.process.LogFile), func(file string) bool {
+			content, _ := os.ReadFile(file)
+			return strings.Contains(string(content), text)
+		}), "no %q in %v", text, files)
+	})
+}
+
+func TestPullingMembersWithDifferentFilters(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --queues 4")
+		r.join("old", "paid")
+		r.awaitWork("old", "paid")
+		r.join("new", "paid||refund")
+		r.awaitWork("new", "paid")
+		r.awaitWork("old", "paid")
+
+		r.join("other", "refund")
+		r.awaitClientLog("this consumer gets no queues")
+		r.awaitAll("G", r.put("paid", "beside", 80, 4))
+		r.do("stop old")
+		r.awaitAll("new", r.put("paid", "paid", 80, 4), r.put("refund", "refund", 80, 4))
+		r.do("stop new")
+		r.awaitAll("other", r.put("refund", "last", 8, 4))
+	}, "push-4.9.4", "push-5.5.0", "push-go")
+}
+
+func TestGRPCMembersWithDifferentFilters(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --queues 4")
+		r.join("old", "paid")
+		r.awaitWork("old", "paid")
+		r.join("new", "paid||refund")
+		r.join("other", "void")
+		refunds, voids := r.put("refund", "refund", 80, 4), r.put("void", "void", 80, 4)
+		r.awaitAll("new", refunds)
+		r.awaitAll("other", voids)
+		r.awaitWork("old", "paid")
+	}, "grpc-5.5.0", "grpc-go")
+}
+
+func TestRunningConsumerFollowsARecreatedTopic(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --queues 2")
+		r.join("a", "*")
+		r.awaitAll("a", r.put("t", "old", 10, 2))
+		r.admin("topic delete T --yes")
+		r.admin("topic create T --queues 2")
+		// Queue 0 grows past the consumer's position, and queue 1 does not.
+		r.awaitAll("a", r.put("t", "many", 30, 1), r.put("t", "few", 4, 2))
+	}, "push-4.9.4", "push-5.5.0", "lite-5.5.0", "push-go")
+}
+
+func TestRunningConsumerFollowsARestoredStore(t *testing.T) {
+	eachClient(t, interop.Conf{"mappedFileSizeCommitLog": "1048576"}, func(r *memberRun) {
+		t, store := r.t, r.broker.StoreDir()
+		whileStopped := func(program string, arguments ...string) {
+			interop.Must(t, r.broker.Stop(syscall.SIGTERM))
+			interop.Must(t, interop.RunProgram(filepath.Dir(store), program, arguments...))
+			interop.Must(t, r.broker.Start())
+		}
+		r.admin("topic create T --queues 1")
+		r.join("a", "*")
+		r.awaitAll("a", r.put("t", "kept", 5, 1))
+		whileStopped("cp", "-a", "store", "backup")
+		r.awaitAll("a", r.put("t", "lost", 5, 1))
+
+		interop.Must(t, r.process.Cmd.Process.Signal(syscall.SIGSTOP))
+		whileStopped("sh", "-c", "rm -r store && mv backup store")
+		bodies := r.put("t", "new", 30, 1)
+		interop.Must(t, r.process.Cmd.Process.Signal(syscall.SIGCONT))
+		r.awaitAll("a", bodies)
+	}, "push-4.9.4", "push-5.5.0", "push-go")
+}
+
+func TestNewGRPCGroupConsumesAFIFOTopicInOrder(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --type FIFO")
+		bodies := r.put("t", "m", 20, 1)
+		r.join("a", "*")
+		r.expect("a T", false, bodies...)
+	}, "grpc-5.5.0", "grpc-go")
+}
+
+// With the setting, every queue counts as old, as if its first message had expired.
+func TestGRPCGroupGetsWhatWasSentSinceItsCreation(t *testing.T) {
+	eachClient(t, interop.Conf{"initPopOffsetByCheckMsgInMem": "false"}, func(r *memberRun) {
+		r.admin("topic create T --queues 1")
+		r.put("t", "history", 5, 1)
+		r.admin("group create G --orderly")
+		bodies := r.put("t", "m", 5, 1)
+		r.join("a", "*")
+		r.expect("a T", false, bodies...)
+	}, "grpc-5.5.0", "grpc-go")
+}
+
+func TestMistakenFilterLeavesTheMessages(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --queues 1")
+		bodies := r.put("eu", "m", 5, 1)
+		r.join("mistaken", "'TAGS'='eu'")
+		r.awaitClientLog("without quotes")
+		r.join("corrected", "TAGS='eu'")
+		r.awaitAll("corrected", bodies)
+	}, "grpc-5.5.0")
+}
+
+func TestAnotherNamespaceTakesNoMessage(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --queues 4")
+		r.do("%s prod G T * prod", r.kind)
+		r.awaitWork("prod", "t")
+		r.do("stop prod")
+		interop.Must(r.t, r.broker.Stop(syscall.SIGKILL))
+		interop.Must(r.t, r.broker.Start())
+
+		bodies := r.put("t", "m", 20, 4)
+		interop.Must(r.t, r.process.WriteLine(r.kind+" test G T * test"))
+		const cause = "belongs to the namespace prod"
+		if answer := <-r.answers; !strings.Contains(answer, cause) { // only some clients fail to start
+			r.awaitClientLog(cause)
+		}
+		r.do("%s again G T * prod", r.kind)
+		r.awaitAll("again", bodies)
+	}, "grpc-5.5.0", "grpc-go", "push-5.5.0")
+}
+
+func TestMqadminHidesNoQueue(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	broker := interop.StartBroker(t, interop.BrokerConfig{Name: "queues"}, true).(*interop.Peregrine)
+	r := &memberRun{consumerRun: newConsumerRun(t, broker.NameServer()), broker: broker}
+	r.admin("topic create T --queues 16")
+	r.admin("group create G --topic T")
+	r.put("t", "m", 16, 16)
+	classPath := interop.Need(t, "mqadmin", func() (string, error) { return interop.Tools.ClientClassPath(interop.ApacheVersion) })
+	mqadmin, err := interop.StartMqadmin(classPath, t.TempDir())
+	interop.Must(t, err)
+	defer mqadmin.Close()
+	out, stderr, err := mqadmin.Run("updateTopic", "-n", broker.NameServer(), "-c", "DefaultCluster", "-t", "T")
+	if err != nil || !strings.Contains(stderr, "group G has yet to consume") {
+		t.Errorf("mqadmin does not name the cause: %s %s %v", out, stderr, err)
+	}
+	r.expectOutput("group lag G", "total lag: 16")
+}

@@ -1,0 +1,116 @@
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.util.HashMap;
+import java.util.Map;
+import org.apache.rocketmq.client.apis.ClientConfiguration;
+import org.apache.rocketmq.client.apis.ClientServiceProvider;
+import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
+import org.apache.rocketmq.client.apis.consumer.FilterExpression;
+import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
+import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
+import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
+import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
+import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.common.message.MessageExt;
+
+/**
+ * Members of consumer groups. interop/clients/members_full_test.go describes the input and the output.
+ *
+ * <p>Usage: Members.java NAMESRV ENDPOINT
+ */
+public final class Members {
+    private static final Map<String, AutoCloseable> RUNNING = new HashMap<>();
+
+    private static final class Member {
+        final String name, group, topic, filter, namespace;
+
+        Member(String[] words) {
+            name = words[1];
+            group = words[2];
+            topic = words[3];
+            filter = words[4];
+            namespace = words[5];
+        }
+
+        void report(String body) {
+            System.out.println(String.join(" ", "got", group, name, topic, body));
+        }
+
+        void report(MessageExt m) {
+            report(new String(m.getBody(), UTF_8));
+        }
+    }
+
+    public static void main(String[] arguments) throws Exception {
+        BufferedReader input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
+        for (String line = input.readLine(); line != null; line = input.readLine()) {
+            try {
+                run(line.split(" ", -1), arguments[0], arguments[1]);
+                System.out.println("ok " + line);
+            } catch (Exception e) {
+                System.out.println("failed " + e + " " + e.getCause());
+            }
+        }
+        Runtime.getRuntime().halt(0);
+    }
+
+    private static void run(String[] words, String nameServer, String endpoint) throws Exception {
+        if (words[0].equals("stop")) {
+            RUNNING.remove(words[1]).close();
+            return;
+        }
+        Member member = new Member(words);
+        if (words[0].equals("grpc")) {
+            RUNNING.put(member.name, startGrpc(member, endpoint));
+        } else if (words[0].equals("lite")) {
+            RUNNING.put(member.name, startLite(member, nameServer));
+        } else {
+            RUNNING.put(member.name, startPush(member, nameServer));
+        }
+    }
+
+    private static AutoCloseable startGrpc(Member member, String endpoint) throws Exception {
+        FilterExpressionType type = member.filter.contains("=") ? FilterExpressionType.SQL92 : FilterExpressionType.TAG;
+        return ClientServiceProvider.loadService().newPushConsumerBuilder()
+            .setClientConfiguration(ClientConfiguration.newBuilder().setEndpoints(endpoint).setNamespace(member.namespace).build())
+            .setConsumerGroup(member.group).setSubscriptionExpressions(Map.of(member.topic, new FilterExpression(member.filter, type)))
+            .setMessageListener(m -> {
+                member.report(UTF_8.decode(m.getBody()).toString());
+                return ConsumeResult.SUCCESS;
+            })
+            .build();
+    }
+
+    private static AutoCloseable startPush(Member member, String nameServer) throws Exception {
+        DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(member.group);
+        consumer.setNamesrvAddr(nameServer);
+        consumer.setInstanceName(member.name);
+        consumer.setAwaitTerminationMillisWhenShutdown(60_000);
+        if (!member.namespace.isEmpty()) {
+            consumer.getClass().getMethod("setNamespaceV2", String.class).invoke(consumer, member.namespace); // 4.9.4 lacks it
+        }
+        consumer.subscribe(member.topic, member.filter);
+        consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
+            messages.forEach(member::report);
+            return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
+        });
+        consumer.start();
+        return consumer::shutdown;
+    }
+
+    private static AutoCloseable startLite(Member member, String nameServer) throws Exception {
+        DefaultLitePullConsumer consumer = new DefaultLitePullConsumer(member.group);
+        consumer.setNamesrvAddr(nameServer);
+        consumer.setInstanceName(member.name);
+        consumer.subscribe(member.topic, member.filter);
+        consumer.start();
+        new Thread(() -> {
+            while (consumer.isRunning()) {
+                consumer.poll(100).forEach(member::report);
+            }
+        }).start();
+        return consumer::shutdown;
+    }
+}
