@@ -3,8 +3,11 @@ package processor
 import (
 	"cmp"
 	"fmt"
+	"slices"
+	"time"
 
 	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -84,7 +87,7 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 }
 
 // checkReadQueues rejects settings with which consumers could not read a queue that producers write
-// to, or in which a group has unread messages. Such settings are rarely meant: "mqadmin
+// to, or in which an active group has unread messages. Such settings are rarely meant: "mqadmin
 // updateTopic" sets 8 queues unless it is given a number.
 func (s *service) checkReadQueues(config *wire.TopicConfig) *wire.Error {
 	name, readable := config.TopicName, config.ReadQueueNums
@@ -96,11 +99,14 @@ func (s *service) checkReadQueues(config *wire.TopicConfig) *wire.Error {
 	if topic == nil || readable >= topic.Config().ReadQueueNums {
 		return nil
 	}
-	groups := s.Offsets.GroupsOf(name)
+	activeFor := max(offsets.ActiveFor.Milliseconds(), int64(s.Config.Get().FileReservedTime)*time.Hour.Milliseconds())
+	groups := slices.DeleteFunc(s.Offsets.GroupsOf(name), func(group string) bool {
+		return s.Groups.Find(group) == nil || !s.Offsets.IsActive(group, name, s.Now()-message.Millis(activeFor))
+	})
 	for _, q := range s.Store.QueuesOf(name) {
 		for _, group := range groups {
 			offset, hasOffset := s.Offsets.Query([]byte(group), topic.NameBytes(), q.ID())
-			reads := s.Groups.Find(group) != nil && (hasOffset || s.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), q.ID()))
+			reads := hasOffset || s.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), q.ID())
 			if int32(q.ID()) >= readable && reads && max(offset, q.First()) < q.Next() {
 				return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("%d read queues would hide messages that group %s "+
 					"has yet to consume in queue %d of topic %s; keep %d read queues and lower only the write queues "+
