@@ -397,8 +397,8 @@ func (s *Service) heartbeatFilter(
 			"the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
 	}
 	member, _ := group.InterestOf(conn)
-	if member.Refusal != nil {
-		return nil, 0, member.Refusal
+	if member.Rejection != nil {
+		return nil, 0, member.Rejection
 	}
 	subscription := cmp.Or(member.Subscriptions[topic.Name()], group.Subscription(h.Topic))
 	if subscription == nil {

@@ -210,7 +210,7 @@ func (r *Registry) ConsumerIDs(group string) (ids []string) {
 	r.change.Lock()
 	if g := r.find(group); g != nil {
 		for _, m := range g.members {
-			if m.Refusal == nil {
+			if m.Rejection == nil {
 				ids = append(ids, m.ID)
 			}
 		}

@@ -24,8 +24,8 @@ type Interest struct {
 	// map, so it must not be modified, and its versions may be those of another member.
 	Subscriptions map[string]*filter.Subscription
 	Version       int64 // the highest subVersion that the member has sent
-	// Refusal is set while the member waits outside the list of members.
-	Refusal *wire.Error
+	// Rejection is set while the member waits outside the list of members.
+	Rejection *wire.Error
 }
 
 // InterestOf returns the interest of a connection. isMember is false if that is not in the group. g
@@ -75,7 +75,8 @@ func (g *ConsumerGroup) declare(m *member, wanted []wire.SubscriptionData) (isRe
 	if isChanged {
 		interest.Subscriptions = g.compile(wanted, declared, retries)
 	}
-	m.declared, m.retries = declared, retries
+	m.declared = declared
+	m.retries = retries
 
 	g.mu.Lock()
 	m.Interest = interest
@@ -100,28 +101,28 @@ func (g *ConsumerGroup) compile(wanted []wire.SubscriptionData, declared string,
 // seat decides whether m is in the list of members. A gRPC member takes no queues, and a
 // broadcasting member has its own offsets, so those are always listed. The caller holds change.
 func (g *ConsumerGroup) seat(m *member) (changed bool) {
-	var refusal *wire.Error
+	var rejection *wire.Error
 	for _, other := range g.members {
-		if other == m || other.Refusal != nil || other.broadcasts || m.broadcasts || m.SDK != "" {
+		if other == m || other.Rejection != nil || other.broadcasts || m.broadcasts || m.SDK != "" {
 			continue
 		}
 		if other.ID == m.ID && other.declared == m.declared {
-			refusal = nil // a listed client has opened another connection
+			rejection = nil // a listed client has opened another connection
 			break
 		}
-		if refusal == nil && other.ID != m.ID && other.declared != m.declared {
-			refusal = m.refusalBeside(other)
+		if rejection == nil && other.ID != m.ID && other.declared != m.declared {
+			rejection = m.rejectionBeside(other)
 		}
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	changed = (m.Refusal == nil) != (refusal == nil)
-	m.Refusal = refusal
+	changed = (m.Rejection == nil) != (rejection == nil)
+	m.Rejection = rejection
 	return changed
 }
 
-// refusalBeside returns an error if m would pass over messages that other selects.
-func (m *member) refusalBeside(other *member) *wire.Error {
+// rejectionBeside returns an error if m would pass over messages that other selects.
+func (m *member) rejectionBeside(other *member) *wire.Error {
 	for topic, theirs := range other.Subscriptions {
 		if own := m.Subscriptions[topic]; own != nil && !own.Covers(&theirs.Matcher) {
 			return wire.NewError(wire.ResponseSystemError, fmt.Sprintf("this consumer gets no queues: its filter [%s] for topic %s "+
@@ -135,7 +136,7 @@ func (m *member) refusalBeside(other *member) *wire.Error {
 // seatWaiting lists the waiting members for which that has become safe. It goes by their ids, so
 // that all brokers choose the same members. The caller holds change.
 func (g *ConsumerGroup) seatWaiting() (changed bool) {
-	waiting := slices.DeleteFunc(slices.Collect(maps.Values(g.members)), func(m *member) bool { return m.Refusal == nil })
+	waiting := slices.DeleteFunc(slices.Collect(maps.Values(g.members)), func(m *member) bool { return m.Rejection == nil })
 	slices.SortFunc(waiting, func(a, b *member) int { return cmp.Compare(a.ID, b.ID) })
 	for _, m := range waiting {
 		changed = g.seat(m) || changed
@@ -143,15 +144,15 @@ func (g *ConsumerGroup) seatWaiting() (changed bool) {
 	return changed
 }
 
-// DueRefusal returns the refusal of a waiting member once a minute, so that its client logs the
+// DueRejection returns the rejection of a waiting member once a minute, so that its client logs the
 // cause. After an error a client keeps the queues that it has had before a restart of the broker,
 // so the other requests for the list of members must succeed.
-func (r *Registry) DueRefusal(group string, conn ConnID, now message.Millis) *wire.Error {
+func (r *Registry) DueRejection(group string, conn ConnID, now message.Millis) *wire.Error {
 	r.change.Lock()
 	defer r.change.Unlock()
-	if g := r.find(group); g != nil && g.members[conn] != nil && g.members[conn].Refusal != nil {
+	if g := r.find(group); g != nil && g.members[conn] != nil && g.members[conn].Rejection != nil {
 		if _, isDue := g.members[conn].refused.due(now); isDue {
-			return g.members[conn].Refusal
+			return g.members[conn].Rejection
 		}
 	}
 	return nil

@@ -55,11 +55,11 @@ func TestPullHasItsMembersFilterAndANarrowNewcomerWaits(t *testing.T) {
 
 	ExpectRemark(t, narrow.Pull(pushPull(0, 3)), wire.ResponseSystemError, "its filter [r] for topic T would skip messages")
 	narrow.Write(narrow.FrameOf(wire.RequestGetConsumerListByGroup, list))
-	refusal := narrow.Receive()
-	for !refusal.IsResponse() {
-		refusal = narrow.Receive()
+	rejection := narrow.Receive()
+	for !rejection.IsResponse() {
+		rejection = narrow.Receive()
 	}
-	ExpectRemark(t, refusal, wire.ResponseSystemError, "this consumer gets no queues")
+	ExpectRemark(t, rejection, wire.ResponseSystemError, "this consumer gets no queues")
 	testutil.Equal(t, "the members", listed(narrow), `{"consumerIdList":["old","wide"]}`)
 
 	subscribeToTags(old, "old", 4, "x")

@@ -183,8 +183,8 @@ func TestRareTagsArrivePromptly(t *testing.T) {
 	})
 }
 
-// A held pull uses its member's current subscription. With its old filter it would time out and then
-// skip the newly subscribed message.
+// A held pull uses its member's current subscription. With its old filter it would time out and
+// then skip the newly subscribed message.
 func TestHeldPullFollowsItsMembersSubscription(t *testing.T) {
 	Shapes(t, func(t *testing.T, settings ...string) {
 		b := Start(t, InDir(t.TempDir()), With(settings...), With(SmallFiles))

@@ -19,8 +19,8 @@ func committingPull(offset, committed int64) *wire.PullMessageHeader {
 // commitOneway commits as a consumer does every few seconds, and returns the group's offset.
 func commitOneway(c *Client, offset int64) string {
 	h := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", CommitOffset: offset}
-	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestUpdateConsumerOffset, c.Next(), wire.FlagOneway, wire.LanguageJava, wire.Version,
-		h, nil))
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestUpdateConsumerOffset, c.Next(), wire.FlagOneway, wire.LanguageJava,
+		wire.Version, h, nil))
 	c.MustCall(wire.RequestGetMinOffset, wire.TopicQueueRequestHeader{Topic: "T"}, "") // it waits for the commit
 	query := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}
 	stored, _ := c.MustCall(wire.RequestQueryConsumerOffset, query, "").GetExt("offset")
@@ -67,7 +67,8 @@ func TestConsumerContinuesWhereTheLogWasCut(t *testing.T) {
 		}},
 		{name: "deleted group", pull: 5, committed: 5, want: 7, prepare: func(c *Client) {
 			c.Pull(pushPull(3, 1))
-			c.MustCall(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G", CleanOffset: true}, "")
+			c.MustCall(wire.RequestDeleteSubscriptionGroup,
+				wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G", CleanOffset: true}, "")
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -71,8 +71,8 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	}
 	// The Go client logs the error of a heartbeat, but not that of a request for the members.
 	for i := 0; i < len(beat.Consumers) && r.Cmd.IsFromGoClient(); i++ {
-		if refusal := s.Clients.DueRefusal(beat.Consumers[i].GroupName, r.Conn, s.SteadyNow()); refusal != nil {
-			return refusal.Reply()
+		if rejection := s.Clients.DueRejection(beat.Consumers[i].GroupName, r.Conn, s.SteadyNow()); rejection != nil {
+			return rejection.Reply()
 		}
 	}
 
@@ -136,8 +136,8 @@ func (s *service) unregisterClient(r *Request, h wire.UnregisterClientRequestHea
 // consumerList serves GET_CONSUMER_LIST_BY_GROUP (38).
 func (s *service) consumerList(r *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
 	if !r.Cmd.IsFromGoClient() { // see heartbeat
-		if refusal := s.Clients.DueRefusal(h.ConsumerGroup, r.Conn, s.SteadyNow()); refusal != nil {
-			return refusal.Reply()
+		if rejection := s.Clients.DueRejection(h.ConsumerGroup, r.Conn, s.SteadyNow()); rejection != nil {
+			return rejection.Reply()
 		}
 	}
 	ids := s.Clients.ConsumerIDs(h.ConsumerGroup)
