@@ -371,10 +371,9 @@ func (s *Service) commit(m *half, appendRecord appender) *wire.Error {
 		return wire.NewError(wire.ResponseSystemError, "the half message has no valid REAL_TOPIC and REAL_QID")
 	}
 
-	// The message goes to the queue that its producer chose, even if the topic has shrunk since.
-	if n := s.o.ReadQueues(record.Topic); int32(record.QueueID) >= n {
-		s.o.Logger.Warn("committing a message to a queue that consumers do not read", "topic", string(record.Topic),
-			"queue", record.QueueID, "readQueueNums", n, "hint", "raise readQueueNums until the queue is consumed")
+	// The topic may have shrunk since the send, and no consumer would read the old queue.
+	if n := message.QueueID(s.o.ReadQueues(record.Topic)); n > 0 {
+		record.QueueID %= n
 	}
 	return appendRecord(record)
 }

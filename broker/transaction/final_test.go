@@ -144,11 +144,12 @@ func TestTopicDeletionWaitsForTheCopyOfACheck(t *testing.T) {
 	}
 }
 
-func TestCommitToAnUnreadQueueIsLogged(t *testing.T) {
+func TestCommitAvoidsAQueueThatIsNoLongerRead(t *testing.T) {
 	b := newFixture(t, defaults())
-	var log strings.Builder
-	b.o.Logger, b.o.ReadQueues = slog.New(slog.NewTextHandler(&log, nil)), func([]byte) int32 { return 1 }
-	if b.mustEnd(b.half("p", "x"), commit); !strings.Contains(log.String(), "topic=T queue=1") {
-		t.Errorf("log: %s", &log)
+	half := b.half("p", "x")
+	b.o.ReadQueues = func([]byte) int32 { return 1 }
+	b.mustEnd(half, commit)
+	if read, unread := len(b.read("T", 0)), len(b.read("T", 1)); read != 1 || unread != 0 {
+		t.Errorf("queue 0 has %d messages and queue 1 has %d, want 1 and 0", read, unread)
 	}
 }
