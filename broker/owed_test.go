@@ -213,6 +213,39 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 	}
 }
 
+// A pull consumer commits no offset for the messages that its filter skips.
+func TestPullConsumerOfARareTagHoldsOnlyWhatItSelects(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk, With("peregrine.diagnosisWindowMs=100"))
+	pullFrom := func(offset int64) {
+		b.Settle()
+		b.Admin.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
+			`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING",`+
+			`"subscriptionDataSet":[{"topic":"T","subString":"rare","tagsSet":["rare"]}]}]}`))
+		h := PullHeader("T", 0, offset, "rare")
+		h.ConsumerGroup = []byte("g")
+		b.Connect().Pull(h)
+		b.Admin = b.Connect() // the member's connection gets notifications
+	}
+	b.Admin.Put("T", "k=rare k=common k=common")
+	b.UpdateGroup(`{"groupName":"g"}`)
+	commitOffset(b.Admin, "g", "T", 0)
+	pullFrom(0)
+	b.Admin.FillLog(b)
+	fillDisk(disk, 87)
+	expectLogKept(b)
+
+	fillDisk(disk, 0)
+	commitOffset(b.Admin, "g", "T", 1)
+	b.Restart(disk)
+	b.Admin = b.Connect()
+	b.Admin.Put("T", "k=common")
+	pullFrom(3)
+	fillDisk(disk, 87)
+	expectLogFreed(b)
+}
+
 func TestFileThatIsFullOfPoppedMessagesIsNotCopied(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()

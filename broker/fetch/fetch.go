@@ -110,7 +110,8 @@ func (s *Service) Delivered(r *Request, res *Result) {
 		if res.Status == StatusOffsetReset || r.rewound != StatusFound {
 			resetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
 		}
-		s.pulled.Advance(r.Account, uint32(r.Conn), r.group.NameBytes(), r.topic.NameBytes(), r.id, r.Offset, res.Next, resetClient)
+		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id,
+			offsets.Pull{From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, Reader: uint32(r.Conn), ResetClient: resetClient})
 	}
 	if res.Messages == 0 {
 		return

@@ -112,18 +112,36 @@ func (m *Monitor) firstUnconsumed(group string, topic *topics.Topic, id message.
 	if p.Committed == p.End {
 		return p.queue, p.End
 	}
-	if !p.HasOffset && m.o.Offsets.IsNew([]byte(group), topic.NameBytes()) {
+	online := m.o.Clients.LookupGroup([]byte(group))
+	pullsItself := online != nil && (online.Broadcasting() || online.Settings().ConsumeType == wire.ConsumeActively)
+	if !p.HasOffset && (online == nil || pullsItself) && m.o.Offsets.IsNew([]byte(group), topic.NameBytes()) {
 		// A member that broadcasts, or that keeps its offsets elsewhere, never commits. Its last
 		// pull is all that the broker knows of its progress.
-		online := m.o.Clients.LookupGroup([]byte(group))
-		if online == nil || online.Broadcasting() || online.Settings().ConsumeType == wire.ConsumeActively {
-			if pulled, ok := m.o.Pulled.Query([]byte(group), topic.NameBytes(), id); ok && online != nil {
-				return p.queue, pulled
-			}
-			return p.queue, p.End
+		if pulled, ok := m.o.Pulled.Query([]byte(group), topic.NameBytes(), id); ok && pullsItself {
+			return p.queue, pulled
+		}
+		return p.queue, p.End
+	}
+	if pullsItself {
+		// A pull consumer commits only the messages that it gets. With a filter for a rare tag, its
+		// offset stands still although it keeps up.
+		from, to := m.o.Pulled.Skipped([]byte(group), topic.NameBytes(), id)
+		if from <= m.firstSuspect(Subscription{Group: group, Topic: topic.Name()}, p) {
+			return p.queue, max(p.Committed, to)
 		}
 	}
 	return p.queue, m.o.Pops.FirstWaiting(group, topic.Name(), id, p.Committed)
+}
+
+// firstSuspect returns the first offset from the committed one on that the diagnosis does not know
+// to be skipped by the group's filter. That covers the pulls from before a restart.
+func (m *Monitor) firstSuspect(sub Subscription, p QueueProgress) message.QueueOffset {
+	if h := m.history.Load(); h != nil && h.groups[sub.Group] != nil && h.groups[sub.Group].topics[sub] != nil {
+		if st := h.groups[sub.Group].topics[sub].stalls[place{topic: sub.Topic, id: p.ID}]; st.offset <= p.Committed {
+			return max(st.suspect, p.Committed)
+		}
+	}
+	return p.Committed
 }
 
 // Describe says who holds how much of the log, what will come of that, and how to end it.

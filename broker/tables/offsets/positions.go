@@ -65,6 +65,8 @@ type queueOffset struct {
 	reader uint32 // see Advance; it takes the padding after id
 	offset message.QueueOffset
 	start  message.QueueOffset // the first value of offset in this process
+	// emptyFrom is the offset from which consecutive pulls have returned no message; see Skipped.
+	emptyFrom message.QueueOffset
 	// resetClient is the key of reader's client if reader was told of an offset reset, and else 0.
 	resetClient uint32
 	// endsWithReset means that the last response was that of the reset.
@@ -97,26 +99,32 @@ func (t *Positions) Commit(by account.ID, group, topic []byte, id message.QueueI
 	return t.commitUnless(never, by, group, topic, id, offset)
 }
 
-// Advance is Commit for a pull that began at from. Start returns that of the first pull, and Reader
-// the reader of the last, which is the lower half of its connection's id. If the response tells of
-// an offset reset, resetClient identifies the client; otherwise it is 0. It is not for a Table.
+// Pull is a pull that has been answered.
+type Pull struct {
+	From, Next message.QueueOffset
+	IsEmpty    bool   // the response has no message
+	Reader     uint32 // the lower half of its connection's id
+	// ResetClient identifies the client if the response tells of an offset reset, and is else 0.
+	ResetClient uint32
+}
+
+// Advance is Commit for a pull. Start returns where the first pull began, and Reader the reader of
+// the last. It is not for a Table.
 //
 // hot: 0 allocs once the queue is known; one read lock and the pair's lock.
-func (t *Positions) Advance(
-	by account.ID, reader uint32, group, topic []byte, id message.QueueID, from, next message.QueueOffset, resetClient uint32,
-) {
-	if known := t.find(group, topic).advance(reader, id, next, resetClient); known {
+func (t *Positions) Advance(by account.ID, group, topic []byte, id message.QueueID, pull Pull) {
+	if known := t.find(group, topic).advance(id, pull); known {
 		return
 	}
-	if ok := t.Commit(by, group, topic, id, min(from, next)); ok {
-		t.find(group, topic).advance(reader, id, next, resetClient)
+	if ok := t.Commit(by, group, topic, id, min(pull.From, pull.Next)); ok {
+		t.find(group, topic).advance(id, pull)
 	}
 }
 
 // advance reports whether p, which may be nil, has the queue.
 //
 // hot: 0 allocs.
-func (p *pair) advance(reader uint32, id message.QueueID, next message.QueueOffset, resetClient uint32) (known bool) {
+func (p *pair) advance(id message.QueueID, pull Pull) (known bool) {
 	if p == nil {
 		return false
 	}
@@ -125,14 +133,26 @@ func (p *pair) advance(reader uint32, id message.QueueID, next message.QueueOffs
 	i, known := p.search(id)
 	if known {
 		q := &p.offsets[i]
-		if resetClient != 0 || q.reader != reader {
-			q.resetClient = resetClient
+		if pull.ResetClient != 0 || q.reader != pull.Reader {
+			q.resetClient = pull.ResetClient
 		}
-		q.endsWithReset = resetClient != 0
-		q.offset = next
-		q.reader = reader
+		if !pull.IsEmpty || pull.ResetClient != 0 {
+			q.emptyFrom = pull.Next
+		} else if pull.From != q.offset {
+			q.emptyFrom = pull.From
+		}
+		q.endsWithReset = pull.ResetClient != 0
+		q.offset = pull.Next
+		q.reader = pull.Reader
 	}
 	return known
+}
+
+// Skipped returns the offsets [from, to) in which the group's latest pulls have found no message
+// that their filter selects.
+func (t *Positions) Skipped(group, topic []byte, id message.QueueID) (from, to message.QueueOffset) {
+	q, _ := t.entry(group, topic, id)
+	return max(q.emptyFrom, q.start), q.offset
 }
 
 // Reader returns who has last pulled a queue for a group, and the resetClient of that reader, which
