@@ -89,9 +89,15 @@ func (c *cleaner) passedOnMaster() message.PhyOffset {
 // publishes the result. It reads one unit for each queue with a backlog. The caller holds passMu.
 func (c *cleaner) surveyOwed() {
 	next := &owed{at: time.Now(), unconsumedFrom: c.dispatched()}
+	var backlogs []Backlog
+	if c.s.log.OldestDeletable() != nil {
+		backlogs = append(c.s.listUnconsumed(), c.s.listBacklogs()...)
+	} else {
+		next.unconsumedFrom = c.s.MinPhy() // no file can go, so spare the services the question
+	}
 	next.anyFrom = next.unconsumedFrom
 	byHolder := map[Hold]Hold{}
-	for _, b := range append(c.s.listUnconsumed(), c.s.listBacklogs()...) {
+	for _, b := range backlogs {
 		from := c.s.firstOnlyInLog(b)
 		if b.Kind == BacklogUnconsumed {
 			from = max(from, c.passedOnMaster())
