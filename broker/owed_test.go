@@ -333,6 +333,20 @@ func TestFullDiskDrainsByItself(t *testing.T) {
 	ExpectRemark(t, c.Send(SendHeader("T", 0, ""), []byte("x")), wire.ResponseServiceNotAvailable, "disk full")
 }
 
+// Retries that have used up their space must leave room for the command that ends the hold.
+func TestGroupCanBeDeletedWhenEvenRetriesAreRejected(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk)
+	lagBehind(b)
+	fillDisk(disk, 99)
+	testutil.Eventually(t, "a rejection", func() bool { return b.Store.AppendError() != nil })
+	sendBack := SendBackOf("g", int64(b.Admin.First("T", 0).PhyOffset), 1)
+	ExpectRemark(t, b.Admin.Call(wire.RequestConsumerSendMsgBack, sendBack, nil), wire.ResponseSystemError, "disk full")
+	b.Admin.MustCall(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "g", CleanOffset: true}, "")
+	expectLogFreed(b)
+}
+
 func TestExpiredMessagesStayWhileThereIsRoom(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()

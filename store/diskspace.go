@@ -49,6 +49,7 @@ type diskUse struct {
 	rejectRoom int64 // likewise until sends are rejected
 	totalBytes int64 // of the log's partition
 	full       bool  // above the limit for sends
+	exhausted  bool  // above the limit for draining too
 	// short is set while there is too little space to resume rejected sends.
 	short *DiskFullError
 }
@@ -87,6 +88,7 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			enough := sysio.Usage{Total: u.Total, Used: u.Used - lacking, Usable: u.Usable + lacking}
 			worst.short.ResumePct = enough.UsedPercent()
 		}
+		worst.exhausted = worst.exhausted || set.Reject.ForDraining().Room(u) < 0
 		if pct := u.UsedPercent(); pct > worst.pct {
 			worst.path = dir
 			worst.pct = pct
@@ -115,6 +117,7 @@ func (s *Store) checkDisk() {
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
 	s.noteRoom(allocated, &worst)
+	s.log.SetExhausted(worst.exhausted)
 	if worst.forceRoom < 0 {
 		s.cleaner.makeSpace()
 	}

@@ -155,7 +155,7 @@ func TestRetention(t *testing.T) {
 			}
 			f.pop("b'")
 			f.equal("lost", f.Service.Stats().Lost, 1)
-		}, "mappedFileSizeCommitLog=65536", "fileReservedTime="+hours)
+		}, "mappedFileSizeCommitLog=65536", "fileReservedTime="+hours, "cleanFileForciblyEnable=true")
 	}
 }
 
@@ -352,7 +352,7 @@ func FuzzSnapshot(f *testing.F) {
 func (f *fixture) fill(full bool) {
 	f.t.Helper()
 	if f.Disk.SetCapacity(0, 0); full {
-		f.Disk.SetCapacity(1<<30, 1<<30/100*95)
+		f.Disk.SetCapacity(1<<30, 1<<30/100*99)
 	}
 	f.sleep(20 * time.Second)
 	f.equal("disk full", f.Store.AppendError() != nil, full)

@@ -286,7 +286,7 @@ func (l *CommitLog) reserve(n int64, rank priority) error {
 // allocator.
 func (l *CommitLog) reserveFile(n int64, rank priority) error {
 	for {
-		if p := l.gate.Load(); p != nil && (rank == ordinary || !l.isDiskLimit(*p)) {
+		if p := l.gate.Load(); p != nil && !(l.mayPassLimit(rank) && l.isDiskLimit(*p)) {
 			return *p
 		}
 		if l.cur != nil {
@@ -305,6 +305,10 @@ func (l *CommitLog) reserveFile(n int64, rank priority) error {
 			return err
 		}
 	}
+}
+
+func (l *CommitLog) mayPassLimit(rank priority) bool {
+	return rank == urgent || (rank == draining && !l.isExhausted.Load())
 }
 
 // hasSpace reports whether the space for the next n bytes is allocated. The caller holds mu.

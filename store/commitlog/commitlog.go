@@ -91,6 +91,8 @@ type CommitLog struct {
 	syncMu    sync.Mutex // serializes Sync
 	syncedDir atomic.Int64
 
+	isExhausted atomic.Bool // see SetExhausted
+
 	gateMu      sync.Mutex // guards the causes; leaf
 	closed      bool
 	failed      error  // sticky: a failed sync
@@ -344,6 +346,10 @@ func (l *CommitLog) SetDispatchError(err error) {
 	}
 	l.setCause(&l.dispatchErr, err)
 }
+
+// SetExhausted says whether the disk is above base.DiskLimit.ForDraining. Records that drain must
+// then leave even the allocated space alone, because urgent records have paid for it.
+func (l *CommitLog) SetExhausted(exhausted bool) { l.isExhausted.Store(exhausted) }
 
 // SetDiskFull rejects appends with err until it is called with nil.
 func (l *CommitLog) SetDiskFull(err error) { l.setCause(&l.full, err) }
