@@ -125,10 +125,11 @@ func (g *group) backlogSize() (messages int64) {
 	return messages
 }
 
-// commitBegins tells the brokers where a group begins to pop. A pull names its own offset.
+// commitBegins tells the brokers where a group begins. A pull names its own offset, but peregrine
+// would take an offset that it has never given to the group for a stale position.
 func (r *run) commitBegins(g *group, name string) (err error) {
 	g.eachCursor(func(t *target, queue int, c *cursor) {
-		if err == nil && r.opts.pops() {
+		if err == nil {
 			err = t.control.expect(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: name,
 				Topic: t.topicOf(queue), QueueID: t.idOf(queue), CommitOffset: c.begin})
 		}
