@@ -105,3 +105,10 @@ func (s *testServer) fetch(path string) string {
 	s.check(err)
 	return string(body)
 }
+
+func TestApplyKeepsTheNamespaceOfATopic(t *testing.T) {
+	s := startServer(t)
+	s.expect("topic create orders --attribute namespace=prod", exit.OK, "created")
+	s.expect("apply -f "+writeDefinitions(t, "topics: {orders: {}}"), exit.OK, "no change")
+	s.expect("apply --yes -f "+writeDefinitions(t, "topics: {orders: {attributes: {namespace: test}}}"), exit.OK, "1 change")
+}

@@ -144,7 +144,12 @@ func (d *topicDefinition) appliedTo(c wire.TopicConfig, q topicQueues) wire.Topi
 	c.WriteQueueNums = *cmp.Or(q.WriteQueues, &c.ReadQueueNums)
 	c.Perm = c.Perm&^admin.PermBits | int32(slices.Index(admin.PermNames, cmp.Or(q.Perm, "rw")))<<1
 	c.Order = d.Order
+	// The broker notes by itself which namespace uses the topic, so a file need not name it.
+	namespace := cmp.Or(d.Attributes[attribute.Namespace], c.Attributes[attribute.Namespace])
 	c.Attributes = d.allAttributes()
+	if namespace != "" {
+		c.Attributes[attribute.Namespace] = namespace
+	}
 	return c
 }
 
