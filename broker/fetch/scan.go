@@ -282,6 +282,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 		if res.full(cfg, wanted, messages, int(u.Size), cmp.Or(r.QuotaBytes, pullBodyMax)) {
 			break
 		}
+		c.WarmNext()
 		if err = s.add(r, &c, messages, res); err != nil {
 			break
 		}

@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/store/format"
 )
 
 // Pins keeps the files mapped of which its owner has slices; see CommitLog.Slice. The zero value
@@ -45,6 +47,17 @@ func (l *CommitLog) Slice(pins *Pins, phy message.PhyOffset, n int) []byte {
 	}
 	pins.views = append(pins.views, v)
 	return b
+}
+
+// WarmRecord passes the start of a record to sysio.LoadIntoCPUCache, if the record is mapped. The
+// processor fetches the rest of a long record by itself.
+//
+// hot: 0 allocs, no locks
+func (l *CommitLog) WarmRecord(u format.Unit) {
+	const bytesMax = 4 << 10
+	if _, b := l.unpinnedSlice(u.Phy, min(int(u.Size), bytesMax)); b != nil {
+		sysio.LoadIntoCPUCache(b)
+	}
 }
 
 // unpinnedSlice returns bytes that may be read once their mapping is pinned, or two nils.

@@ -190,3 +190,15 @@ func (q *Queue) readBatch(dst []format.Unit, from message.QueueOffset, mode Read
 	}
 	return 0, err
 }
+
+// WarmNext has a record that follows shortly brought into the processor's cache, if it will be
+// validated. The records of a queue lie far apart, so each would otherwise wait for the memory. A
+// replay of 1 KiB messages ran at 0.65 of its rate without this.
+//
+// hot: 0 allocs, no locks; does not block
+func (c *Cursor) WarmNext() {
+	const distance = 2 // a short record is validated in less time than the memory takes
+	if next := c.i + distance; next < c.n && c.q.needsValidation(c.buf[next]) {
+		c.q.table.log.WarmRecord(c.buf[next])
+	}
+}
