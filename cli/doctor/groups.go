@@ -54,7 +54,8 @@ func (d *doctor) checkHolds(survey store.Survey) {
 	maps.DeleteFunc(held, func(_ string, n int64) bool { return n == 0 })
 	largestFirst := func(a, b string) int { return cmp.Or(cmp.Compare(held[b], held[a]), cmp.Compare(a, b)) }
 	for _, group := range slices.SortedFunc(maps.Keys(held), largestFirst) {
-		d.add(check, warn, fmt.Sprintf("the backlog of group %s would hold %s of log files for 7 days", group, diagnosis.Bytes(held[group])),
+		size := diagnosis.Bytes(held[group])
+		d.add(check, warn, fmt.Sprintf("the backlog of group %s would hold %s of log files for 7 days", group, size),
 			`none needed if it will consume; otherwise remove it with "peregrine group delete", or a full disk rejects sends`)
 	}
 }

@@ -59,7 +59,8 @@ func (d *doctor) checkLimits(l limits, fileBytes int64) {
 	case l.memoryBytes == 0:
 		d.add("memory", skipped, "this system does not report it", "")
 	case l.memoryBytes < memoryBytesMin:
-		d.add("memory", warn, detail+"; large messages and lagging consumers will be slow", "allow "+diagnosis.Bytes(memoryBytesMin)+" or more")
+		d.add("memory", warn, detail+"; large messages and lagging consumers will be slow",
+			"allow "+diagnosis.Bytes(memoryBytesMin)+" or more")
 	default:
 		d.add("memory", ok, detail, "")
 	}

@@ -12,8 +12,8 @@ import (
 	wireclient "peregrine/wire/client"
 )
 
-// Each client's group is away while its backlog expires. It must get the whole backlog, and what the
-// client then commits must let the log go, although the applications send to a topic without a
+// Each client's group is away while its backlog expires. It must get the whole backlog, and what
+// the client then commits must let the log go, although the applications send to a topic without a
 // reader.
 func TestGroupsThatAreAwayLoseNothing(t *testing.T) {
 	t.Parallel()
