@@ -238,7 +238,7 @@ func (l *checklist) checkDisk() {
 	missing := max(l.master.logEnd()-max(next.logEnd(), l.master.logStart()), 0)
 	percent := 100 * (FirstNumber(next.info["commitLogDiskRatio"]) + float64(missing)/total)
 	key := "diskSpaceWarningLevelRatio"
-	if next.isOn("cleanFileForciblyEnable") {
+	if next.isOn("cleanFileForciblyEnable") || next.settings["cleanFileForciblyEnable"] == "auto" {
 		key = "diskSpaceCleanForciblyRatio"
 	}
 	if percent > cmp.Or(FirstNumber(next.settings[key]), 100) {
