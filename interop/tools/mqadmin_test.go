@@ -384,6 +384,8 @@ func diffStatus(ours, theirs string) (found interop.Problems) {
 // ownDefaults are the defaults that differ from Apache's on purpose; see
 // docs/reference/differences.md.
 var ownDefaults = map[string]string{
+	"cleanFileForciblyEnable":         "auto",
+	"transactionCheckMax":             "auto",
 	"diskSpaceCleanForciblyRatio":     "auto",
 	"diskSpaceWarningLevelRatio":      "auto",
 	"maxTransferCountOnMessageInDisk": "32",

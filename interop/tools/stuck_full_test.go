@@ -230,7 +230,7 @@ func repairScenes(c interop.CommandLine, found map[string]diagnosis.Finding) {
 		c.Becomes("group why "+group, "findings,lag", "[],0")
 	}
 
-	c.OK("config set fileReservedTime=0 --yes")
+	c.OK("config set fileReservedTime=0 cleanFileForciblyEnable=true --yes")
 	interop.Await(c.T, "the expiry", func() error {
 		list := why(c, "absent").Findings
 		return interop.Unless(slices.ContainsFunc(list, func(f diagnosis.Finding) bool {
