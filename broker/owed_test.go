@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
+
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
@@ -193,6 +195,14 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 			h.InvisibleTime = 3_600_000
 			b.Admin.ExpectPop(h, "unread")
 		},
+		"invisible message of a gRPC simple consumer": func(b *Broker) {
+			settings := Subscribing("g", "T", "*")
+			settings.ClientType = pb.ClientType_SIMPLE_CONSUMER.Enum()
+			b.DialGRPC("c").Settings(settings)
+			h := PopHeader("g", "T", 1000)
+			h.InvisibleTime = 3_600_000
+			b.Admin.ExpectPop(h, "unread")
+		},
 		"member that keeps its offsets elsewhere": func(b *Broker) {
 			b.Connect().Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
 				`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING","subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
@@ -202,7 +212,7 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			disk := faultfs.New()
-			b := startSmall(t, disk)
+			b := startSmall(t, disk, WithGRPC())
 			b.Admin.Put("T", "k=unread")
 			b.Settle()
 			look(b)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/lite"
+	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
@@ -114,6 +115,9 @@ func (m *Monitor) firstUnconsumed(group string, topic *topics.Topic, id message.
 	}
 	online := m.o.Clients.LookupGroup([]byte(group))
 	pullsItself := online != nil && (online.Broadcasting() || online.Settings().ConsumeType == wire.ConsumeActively)
+	// A simple consumer of gRPC has the same consume type, but it pops.
+	isGRPC := func(c clients.Client) bool { return c.SDK != "" }
+	pullsItself = pullsItself && !slices.ContainsFunc(m.o.Clients.Consumers(group), isGRPC)
 	if !p.HasOffset && (online == nil || pullsItself) && m.o.Offsets.IsNew([]byte(group), topic.NameBytes()) {
 		// A member that broadcasts, or that keeps its offsets elsewhere, never commits. Its last
 		// pull is all that the broker knows of its progress.
