@@ -110,8 +110,10 @@ func (s *Service) Delivered(r *Request, res *Result) {
 		if res.Status == StatusOffsetReset || r.rewound != StatusFound {
 			resetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
 		}
-		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id,
-			offsets.Pull{From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, Reader: uint32(r.Conn), ResetClient: resetClient})
+		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, offsets.Pull{
+			From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, IsRewind: r.rewound != StatusFound,
+			Reader: uint32(r.Conn), ResetClient: resetClient,
+		})
 	}
 	if res.Messages == 0 {
 		return

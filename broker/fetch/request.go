@@ -36,8 +36,8 @@ type Request struct {
 	Account account.ID
 	// Conn is the connection of the member that pulls. Set it before Accept.
 	Conn clients.ConnID
-	// SoughtAt is as in Position. Set it before Accept.
-	SoughtAt message.PhyOffset
+	// Seeks belongs to that connection. Set it before Accept.
+	Seeks *Seeks
 
 	TopicSysFlag, GroupSysFlag int32 // for the response
 

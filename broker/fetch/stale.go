@@ -40,9 +40,7 @@ type Position struct {
 	Topic   *topics.Topic
 	ID      message.QueueID
 	Offset  message.QueueOffset
-	// SoughtAt is the end of the log when the consumer's connection last asked for the end of a
-	// queue or for the offset at a time. It is 0 if the connection has never asked.
-	SoughtAt message.PhyOffset
+	Seeks   *Seeks // of the consumer's connection
 }
 
 // IsStale reports whether a position is from before its queue became shorter, and if so returns the
@@ -62,7 +60,7 @@ func (s *Service) IsStale(p *Position) (fork message.QueueOffset, isStale bool) 
 	if p.Offset > q.Max() && p.Offset > q.Next() {
 		return max(f.ends[q], q.First()), true
 	}
-	if _, hasPulled := s.pulled.Query(group, topic, p.ID); hasPulled {
+	if s.pulled.HasServed(group, topic, p.ID) {
 		return 0, false
 	}
 	if f.wrote == 0 && !s.store.TopicDeletedAfter(p.Topic.Name(), 0) {
@@ -72,7 +70,7 @@ func (s *Service) IsStale(p *Position) (fork message.QueueOffset, isStale bool) 
 	// A new group may have asked for its start over another connection, such as the VIP channel.
 	// And the broker lacks the positions that it has given if the group has been deleted since, or
 	// if the table of positions is full.
-	excusedAt := max(p.SoughtAt, s.groups.DeletedAt(group))
+	excusedAt := max(p.Seeks.last(topic), s.groups.DeletedAt(group))
 	isExcused := excusedAt > 0 && excusedAt >= f.wrote && !s.store.TopicDeletedAfter(p.Topic.Name(), excusedAt)
 	hasRoom := s.pulled.HasRoomFor(p.Account, p.Group.Name(), p.Topic.Name(), p.ID)
 	committed, _ := s.offsets.Query(group, topic, p.ID)
@@ -91,7 +89,7 @@ func (s *Service) rewindIfStale(r *Request, h *wire.PullMessageHeader, lite bool
 	if r.inline && !commits && !lite && h.SysFlag&wire.PullSysFlagLitePull == 0 {
 		return StatusFound
 	}
-	fork, isStale := s.IsStale(&Position{r.Account, r.group, r.topic, r.id, r.Offset, r.SoughtAt})
+	fork, isStale := s.IsStale(&Position{r.Account, r.group, r.topic, r.id, r.Offset, r.Seeks})
 	if !isStale {
 		return StatusFound
 	}

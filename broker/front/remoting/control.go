@@ -289,7 +289,7 @@ func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.
 		Context:   c.worker.Context(),
 		Access:    c.access,
 		Forwarded: c.conn.Forwarded,
-		SoughtAt:  &c.conn.soughtAt,
+		Seeks:     &c.conn.seeks,
 		Later: func() func(wire.Reply) {
 			end := c.respondLater()
 			// This function must not use c.cmd. By the time it runs, the worker has reused c.cmd

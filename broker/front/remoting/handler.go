@@ -1,8 +1,7 @@
 package remoting
 
 import (
-	"sync/atomic"
-
+	"peregrine/broker/fetch"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/remoting/processor"
 	"peregrine/broker/produce"
@@ -15,8 +14,8 @@ type conn struct {
 	server *Server
 	loop   *loopState
 
-	lacksNamespace bool         // see admitNamespace; only the loop uses it
-	soughtAt       atomic.Int64 // see fetch.Position
+	lacksNamespace bool // see admitNamespace; only the loop uses it
+	seeks          fetch.Seeks
 }
 
 func (s *Server) serve(port frontend.Port, lane frontend.Lane) {

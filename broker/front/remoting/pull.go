@@ -51,7 +51,7 @@ func (c *conn) pull(cmd *wire.Command) {
 	r.enc = cmd.Encoding
 	r.Account = ls.call.UserAccount()
 	r.Conn = c.ID
-	r.SoughtAt = message.PhyOffset(c.soughtAt.Load())
+	r.Seeks = &c.seeks
 	r.Restricted = c.server.access != nil && ls.call.IsRestricted()
 	forbidden, err := c.server.o.Fetch.Accept(&ls.pullHeader, wire.RequestCode(cmd.Code) == wire.RequestLitePullMessage, &r.Request)
 	r.forbidden = forbidden

@@ -71,6 +71,8 @@ type queueOffset struct {
 	resetClient uint32
 	// endsWithReset means that the last response was that of the reset.
 	endsWithReset bool
+	// endsWithRewind means that the last response has sent a stale consumer back.
+	endsWithRewind bool
 }
 
 // search returns the index that a queue has in p.offsets, or would have. The caller holds p.mu.
@@ -103,6 +105,7 @@ func (t *Positions) Commit(by account.ID, group, topic []byte, id message.QueueI
 type Pull struct {
 	From, Next message.QueueOffset
 	IsEmpty    bool   // the response has no message
+	IsRewind   bool   // the response sends a stale consumer back
 	Reader     uint32 // the lower half of its connection's id
 	// ResetClient identifies the client if the response tells of an offset reset, and is else 0.
 	ResetClient uint32
@@ -142,6 +145,7 @@ func (p *pair) advance(id message.QueueID, pull Pull) (known bool) {
 			q.emptyFrom = pull.From
 		}
 		q.endsWithReset = pull.ResetClient != 0
+		q.endsWithRewind = pull.IsRewind
 		q.offset = pull.Next
 		q.reader = pull.Reader
 	}
@@ -167,6 +171,15 @@ func (t *Positions) Reader(group, topic []byte, id message.QueueID) (reader, res
 func (t *Positions) EndsWithReset(group, topic []byte, id message.QueueID) bool {
 	q, _ := t.entry(group, topic, id)
 	return q.endsWithReset
+}
+
+// HasServed reports whether a group has pulled a queue from a valid position. It is false after a
+// rewind, because that response may be lost, and the consumer then repeats its stale pull.
+//
+// hot: 0 allocs.
+func (t *Positions) HasServed(group, topic []byte, id message.QueueID) bool {
+	q, known := t.entry(group, topic, id)
+	return known && q.offset >= 0 && !q.endsWithRewind
 }
 
 // Start returns the first position that a group has had in a queue since the broker started.

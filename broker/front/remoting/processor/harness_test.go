@@ -281,7 +281,7 @@ func (b *fixture) send(topic string, id message.QueueID, body string) {
 // request wraps cmd as a request from the connection in slot.
 func (b *fixture) request(cmd *wire.Command, slot uint32, remote string) *Request {
 	peer := b.deps.Relay.Peer(netio.ConnRef{Slot: slot, Gen: 1})
-	return &Request{Context: b.t.Context(), SoughtAt: new(atomic.Int64),
+	return &Request{Context: b.t.Context(), Seeks: new(fetch.Seeks),
 		Cmd: cmd, Conn: clients.ConnID(slot), Peer: peer, Remote: netip.MustParseAddrPort(remote)}
 }
 

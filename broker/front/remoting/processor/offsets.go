@@ -129,7 +129,7 @@ func (s *service) isStaleCommit(r *Request, group *groups.Group, topic *topics.T
 	}
 	id := message.QueueID(h.QueueID)
 	_, isStale := s.Fetch.IsStale(&fetch.Position{Account: r.Access.Account(), Group: group, Topic: topic, ID: id,
-		Offset: message.QueueOffset(h.CommitOffset), SoughtAt: message.PhyOffset(r.SoughtAt.Load())})
+		Offset: message.QueueOffset(h.CommitOffset), Seeks: r.Seeks})
 	// A consumer that was sent back goes on committing its old position for some seconds.
 	return isStale || (r.Cmd.IsOneway() && s.Pulled.EndsWithReset(group.NameBytes(), topic.NameBytes(), id))
 }
@@ -249,7 +249,7 @@ func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.D
 
 // maxOffset serves GET_MAX_OFFSET (30).
 func (s *service) maxOffset(r *Request, h wire.GetMaxOffsetRequestHeader) wire.Reply {
-	r.SoughtAt.Store(int64(s.Store.Wrote()))
+	r.Seeks.Note([]byte(h.Topic), s.Store.Wrote())
 	return s.queueBound(r, h.Topic, h.QueueID, (*store.Queue).Max)
 }
 
@@ -287,7 +287,7 @@ func (s *service) searchOffset(r *Request, h wire.SearchOffsetRequestHeader) wir
 	if err := s.toPhysical(r, h.Topic, &h.QueueID); err != nil {
 		return err.Reply()
 	}
-	r.SoughtAt.Store(int64(s.Store.Wrote()))
+	r.Seeks.Note([]byte(h.Topic), s.Store.Wrote())
 	offset := message.QueueOffset(0)
 	q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))
 	if h.LiteTopic != "" {

@@ -151,8 +151,8 @@ type Request struct {
 	Remote, Claimed netip.AddrPort
 	// Forwarded means that the client is connected to another node.
 	Forwarded bool
-	// SoughtAt belongs to the connection; see fetch.Position.
-	SoughtAt *atomic.Int64
+	// Seeks belongs to the connection.
+	Seeks *fetch.Seeks
 	// Later makes the response asynchronous. The processor calls Later, returns Pending, and then
 	// calls the returned function once, from any goroutine.
 	Later func() func(wire.Reply)
