@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 // group is what the consumers of one group share. They can be on different workers, and with POP
@@ -129,9 +130,16 @@ func (g *group) backlogSize() (messages int64) {
 // would take an offset that it has never given to the group for a stale position.
 func (r *run) commitBegins(g *group, name string) (err error) {
 	g.eachCursor(func(t *target, queue int, c *cursor) {
-		if err == nil {
-			err = t.control.expect(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: name,
-				Topic: t.topicOf(queue), QueueID: t.idOf(queue), CommitOffset: c.begin})
+		if err != nil {
+			return
+		}
+		var res *wire.Command
+		h := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: name,
+			Topic: t.topicOf(queue), QueueID: t.idOf(queue), CommitOffset: c.begin}
+		res, err = t.control.do(client.Request{Code: wire.RequestUpdateConsumerOffset, Header: h}, changeTimeout)
+		// A server that does not support the request keeps no offsets, so a pull does not need it.
+		if err == nil && res.Code != 0 && res.Code != int32(wire.ResponseRequestCodeNotSupported) {
+			err = responseError(t.addr, res)
 		}
 	})
 	return err
