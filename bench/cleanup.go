@@ -27,7 +27,8 @@ const (
 // topic or group is deleted only if all of these hold:
 //
 //   - The broker said that it did not exist. A rejection or an error does not count as that.
-//   - Its name has the generator's prefix. An application may have begun to use any other name.
+//   - A topic's name has the generator's prefix. An application may have begun to use any other
+//     topic. A group's name has a suffix of the generator, and a kept group would hold the log.
 //   - The topic holds no more messages than the command has sent. Otherwise another producer, most
 //     likely a second generator, uses the topic and perhaps the groups.
 //
@@ -99,10 +100,6 @@ func lacksTopic(broker *control, topic string) (bool, error) {
 // noteGroup records a group that the broker does not have, and the retry topics that it may get.
 func (c *cleanup) noteGroup(broker *control, t *target, group string) error {
 	if c == nil || slices.Contains(c.on(t).groups, group) {
-		return nil
-	}
-	if !strings.HasPrefix(group, defaultGroup) {
-		c.problems.add("group %s is kept, because its name does not begin with %s", group, defaultGroup)
 		return nil
 	}
 	b := c.on(t)

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
@@ -111,7 +112,7 @@ func (o *neighboursOptions) flags(fs *pflag.FlagSet) {
 	fs.StringVar(&o.commitLog, "commitlog", "", "for the neighbour disk: the broker's commitlog directory, to evict from the page cache; "+
 		"needs root")
 	fs.StringVar(&o.topic, "topic", DefaultTopic, "prefix of the topics; must begin with "+DefaultTopic)
-	fs.StringVar(&o.group, "group", defaultGroup, "prefix of the groups")
+	fs.StringVar(&o.group, "group", wire.BenchGroup, "prefix of the groups")
 	fs.BoolVar(&o.keep, "keep", false, keepUsage)
 }
 

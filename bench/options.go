@@ -19,9 +19,6 @@ import (
 // DefaultTopic is the default topic. The generator creates and fills only topics with this prefix.
 const DefaultTopic = "PeregrineBench"
 
-// defaultGroup is the default group. The generator deletes only groups with this prefix.
-const defaultGroup = wire.BenchGroup
-
 func isBenchTopic(topic string) bool { return strings.HasPrefix(topic, DefaultTopic) }
 
 // The values of Options.Protocol.
@@ -129,7 +126,7 @@ type Progress struct {
 // DefaultOptions returns a short closed-loop workload of small messages for a local broker.
 func DefaultOptions() Options {
 	return Options{
-		Mode: "send", Addr: "127.0.0.1:10911", Protocol: ProtocolPull, Topic: DefaultTopic, Topics: 1, Group: defaultGroup,
+		Mode: "send", Addr: "127.0.0.1:10911", Protocol: ProtocolPull, Topic: DefaultTopic, Topics: 1, Group: wire.BenchGroup,
 		Queues: 8, Connections: 4, Inflight: 32, MaxInflight: 10_000,
 		Size: 128, Batch: 1, Tags: "TagA", Encoding: wire.EncodingJSON, PullConnections: 4, PullBatch: 32, DelayLevel: 1,
 		Warmup: 2 * time.Second, Duration: 10 * time.Second, Drain: 10 * time.Second,

@@ -35,7 +35,7 @@ func TestBenchDeletesOnlyWhatItCreated(t *testing.T) {
 		{e2e + " --protocol pop --topics 2 --groups 2", "", ""},
 		{e2e + " --keep", "PeregrineBench peregrine_bench_0", ""},
 		{e2e + " --groups 2", "", ""},
-		{e2e + " --topic Orders --group billing", "Orders billing_0", "topic Orders is kept"},
+		{e2e + " --topic Orders --group billing", "Orders", "topic Orders is kept"},
 	} {
 		want := append(s.topicsAndGroups(), strings.Fields(c.added)...)
 		slices.Sort(want)
