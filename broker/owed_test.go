@@ -1,6 +1,7 @@
 package broker_test
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -122,6 +124,16 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 			popped := b.Admin.ExpectPop(PopHeader("g", "T", 1000), "owed")
 			b.Admin.MustCall(wire.RequestAckMessage, &popped[0].Ack, "")
 		}
+	},
+	"broadcasting member": func(b *Broker) func() {
+		b.Admin.Put("T", "k=first")
+		b.Connect().Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
+			`"consumeType":"CONSUME_PASSIVELY","messageModel":"BROADCASTING","subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
+		h := PullAs("g", "T")
+		b.Settle()
+		b.Admin.Pull(h)
+		b.Admin.Put("T", "k=owed")
+		return func() { b.Admin.Pull(h) }
 	},
 	"light queue": func(b *Broker) func() {
 		b.Admin.SendLight("owed", "%LMQ%a")
@@ -430,6 +442,33 @@ func TestRestartsDoNotChangeTheSevenDaysOfAGroup(t *testing.T) {
 	}
 }
 
+// A member renews the time of its group even if it commits nothing, as a stuck consumer does.
+func TestMemberRenewsTheSevenDaysOfItsGroup(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk)
+	lagBehind(b)
+	b.Restart(SkewedMachine{FS: disk, Ahead: 6 * day})
+	b.Parts().Offsets.ReviewActivity(func(group, _ string) bool { return group == "g" })
+	b.Restart(SkewedMachine{FS: disk, Ahead: 12 * day})
+	expectLogKept(b)
+}
+
+// The tier expires no message at or after these offsets.
+func TestTierIsToldWhatAGroupIsOwed(t *testing.T) {
+	t.Parallel()
+	b := startSmall(t, faultfs.New())
+	b.Admin.Put("T", "k=consumed")
+	lagBehind(b)
+	commitOffset(b.Admin, "g", "T", 1)
+	b.Settle()
+	starts, err := b.Store.BacklogStarts()
+	if err != nil {
+		t.Fatal(err)
+	}
+	testutil.Equal(t, "the first offset that is kept", starts[b.Store.Queue("T", 0)], 1)
+}
+
 func TestGroupIsActiveForFileReservedTimeIfThatIsLonger(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
@@ -483,6 +522,10 @@ func TestFullSlaveLearnsFromItsMasterThatNothingIsOwed(t *testing.T) {
 	for master.Store.Wrote() <= slave.Store.CommitLog().AllocatedEnd() {
 		master.Admin.FillLog(master)
 	}
+	testutil.Eventually(t, "the slave's full disk", func() bool {
+		runRetention(slave)
+		return errors.Is(slave.Store.Health(), store.ErrDiskFull)
+	})
 	expectLogKept(slave)
 
 	commitOffset(master.Admin, "g", "T", 1)
