@@ -141,7 +141,12 @@ func New(o Options) (_ *Broker, err error) {
 		return nil, err
 	}
 	b.monitor = b.newMonitor()
-	b.store.OnTrim(b.losses.trimmed)
+	b.store.OnTrim(func(minPhy message.PhyOffset, trims []store.Trim) {
+		// The offsets on a full slave are outdated, and would count consumed messages as lost.
+		if minPhy > b.store.PassedOnMaster() {
+			b.losses.trimmed(minPhy, trims)
+		}
+	})
 	b.store.RetainUnconsumed(b.monitor.Unconsumed)
 	b.store.BeforeDeletion(b.redelivery.KeepDeadLetters)
 	b.unwatch = b.live.Watch(b.configure)

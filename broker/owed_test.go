@@ -536,6 +536,8 @@ func TestFullSlaveLearnsFromItsMasterThatNothingIsOwed(t *testing.T) {
 	})
 	testutil.Equal(t, "the slave's copy of the offset", slave.Parts().Offsets.Of("g", "T")[0], 0)
 	testutil.Equal(t, "losses", len(slave.Store.Losses().List()), 0)
+	runRetention(slave)
+	testutil.Equal(t, "the messages that count as lost", slave.Stats().Lost, 0)
 }
 
 // killMessages makes a dead letter of group g from each of the first messages of topic T.

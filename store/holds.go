@@ -77,12 +77,12 @@ func (s *Store) OwedFrom() message.PhyOffset { return s.cleaner.owed.Load().anyF
 // would keep its files for groups that have long passed them, and never recover.
 func (s *Store) SetOwedOnMaster(from message.PhyOffset) { s.cleaner.owedOnMaster.Store(int64(from)) }
 
-// passedOnMaster returns the offset of SetOwedOnMaster, or 0 on a master.
-func (c *cleaner) passedOnMaster() message.PhyOffset {
-	if !c.s.log.IsReplica() {
+// PassedOnMaster returns the offset of SetOwedOnMaster, or 0 on a master.
+func (s *Store) PassedOnMaster() message.PhyOffset {
+	if !s.log.IsReplica() {
 		return 0
 	}
-	return message.PhyOffset(c.owedOnMaster.Load())
+	return message.PhyOffset(s.cleaner.owedOnMaster.Load())
 }
 
 // surveyOwed finds the oldest owed message of each group and of each kind of pending messages, and
@@ -100,7 +100,7 @@ func (c *cleaner) surveyOwed() {
 	for _, b := range backlogs {
 		from := c.s.firstOnlyInLog(b)
 		if b.Kind == BacklogUnconsumed {
-			from = max(from, c.passedOnMaster())
+			from = max(from, c.s.PassedOnMaster())
 			next.unconsumedFrom = min(next.unconsumedFrom, from)
 		}
 		next.anyFrom = min(next.anyFrom, from)

@@ -300,7 +300,7 @@ func (c *cleaner) keepsUnconsumed(f *format.Segment, v verdict) bool {
 func (c *cleaner) deleteUnlessOwed(f *format.Segment, overdue time.Duration, gone bool, v verdict) bool {
 	// For pending messages a slave takes its master's word only if it must, because the records
 	// that have ended them may not have reached the slave.
-	if f.End <= c.passedOnMaster() && errors.Is(c.s.Health(), ErrDiskFull) {
+	if f.End <= c.s.PassedOnMaster() && errors.Is(c.s.Health(), ErrDiskFull) {
 		return c.deleteLogFile(f, gone)
 	}
 	if c.keepsUnconsumed(f, v) {

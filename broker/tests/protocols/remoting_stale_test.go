@@ -40,7 +40,7 @@ func TestConsumerOfARecreatedTopicContinuesAtItsStart(t *testing.T) {
 			sendTagged(b, bodies...)
 
 			testutil.Equal(t, "the offset after a stale commit", commitOneway(c, 2), "0")
-			// Another client of the process asks about its own topic, and the first response is lost.
+			// Another client of the process asks about its topic, and one response is lost.
 			c.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "Other"}, "")
 			ExpectPull(t, c.Pull(committingPull(2, 2)), "code 21 next 0")
 			ExpectPull(t, c.Pull(committingPull(2, 2)), "code 21 next 0")
