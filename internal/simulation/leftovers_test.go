@@ -85,6 +85,7 @@ func (s *simulation) checkLeftovers() {
 		if time.Since(began) > 15*time.Minute {
 			s.fail("leftover", "%s", complaint)
 		}
+		s.run(step{"clean", "what=log"}) // one request deletes at most 200 files
 	}
 }
 
