@@ -142,8 +142,9 @@ func New(o Options) (_ *Broker, err error) {
 	}
 	b.monitor = b.newMonitor()
 	b.store.OnTrim(func(minPhy message.PhyOffset, trims []store.Trim) {
-		// The offsets on a full slave are outdated, and would count consumed messages as lost.
-		if minPhy > b.store.PassedOnMaster() {
+		// The offsets on a full slave are outdated, and would count consumed messages as lost. The
+		// master counts what a reserve.time takes from the part of the log that it has passed.
+		if passed := b.store.PassedOnMaster(); passed == 0 || minPhy > passed {
 			b.losses.trimmed(minPhy, trims)
 		}
 	})
