@@ -132,7 +132,10 @@ func TestAcceptedRequestsSurviveStopAndKill(t *testing.T) {
 					maps.DeleteFunc(acknowledged, func(_ message.PhyOffset, topic string) bool { return topic == r.topic })
 				}
 			}
-			b.ReviewActivity()
+			// A record that is written between the save and the kill would raise the data version.
+			if rejection := b.LogActivity(); rejection != nil {
+				t.Fatal(rejection)
+			}
 			b.Persist() // offsets are saved periodically
 			records, tables, killed := storedRecords(b), storedTables(b), disk.Kill()
 			for at := range acknowledged {

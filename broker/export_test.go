@@ -111,7 +111,6 @@ func (b *Broker) Parts() Parts {
 }
 
 func (b *Broker) Persist()                   { b.persist() }
-func (b *Broker) ReviewActivity()            { b.reviewActivity() }
 func (b *Broker) ConfigDir() string          { return b.configDir() }
 func (b *Broker) HasTopic(name string) bool  { return b.hasTopic(name) }
 func (b *Broker) StopSlave()                 { b.role.stopSlave() }
@@ -123,6 +122,12 @@ func (b *Broker) ConnectToMaster(addr string) *upstream.Master { return b.role.c
 
 func (b *Broker) Follow(id int64, find func(context.Context) (ha.Upstream, error)) {
 	b.role.follow(id, find)
+}
+
+// LogActivity notes which groups are active, and writes that to the log at once.
+func (b *Broker) LogActivity() *wire.Error {
+	b.reviewActivity()
+	return b.state.Flush(statelog.Groups, statelog.Offsets)
 }
 
 // TableState describes what the state log keeps, except for users and locks.
