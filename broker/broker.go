@@ -208,6 +208,7 @@ func (b *Broker) stop(drain time.Duration, keepPorts bool) (clean bool) {
 
 	// First the writers stop: clients, then the broker's own services.
 	stuck := b.stopFrontEnds(drain, keepPorts)
+	b.store.StopDeletions()
 	b.idempotence.Stop()
 	if b.role.started {
 		b.reviewActivity() // the latest commits count too

@@ -589,6 +589,25 @@ func TestUnhandledDeadLettersAreKeptForThirtyDays(t *testing.T) {
 	testutil.Equal(t, "losses", runtimeInfo(t, b)["peregrineLosses"], "")
 }
 
+// The store stays open for a moment after the broker has stopped, when nothing is dispatched.
+func TestNoDeadLetterIsCopiedAfterStopDeletions(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk)
+	b.Admin.Put("T", "k=a")
+	b.UpdateGroup(`{"groupName":"g"}`)
+	b.Settle()
+	killMessages(b, 1)
+	commitOffset(b.Admin, "g", "T", 1)
+	b.Admin.FillLog(b)
+	expectLogKept(b)
+
+	b.Store.StopDeletions()
+	fillDisk(disk, 87)
+	expectLogKept(b)
+	testutil.Equal(t, "the letters", b.Store.Queue("%DLQ%g", 0).Next(), 1)
+}
+
 func TestFloodOfDeadLettersHoldsNoFileAndSparesOtherGroups(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()

@@ -98,6 +98,14 @@ func (s *Store) BeforeDeletion(rescue func(start, end message.PhyOffset, mayWait
 	s.cleaner.rescues.add(rescue)
 }
 
+// StopDeletions returns when retention deletes no more log files. Call it before dispatch stops. A
+// deletion may append copies of messages, and no queue would get them after a clean shutdown.
+func (s *Store) StopDeletions() {
+	s.cleaner.copyMu.Lock()
+	defer s.cleaner.copyMu.Unlock()
+	s.cleaner.isStopped = true
+}
+
 func (s *Store) listBacklogs() []Backlog { return listLive(&s.cleaner.backlogs) }
 
 func (s *Store) listUnconsumed() []Backlog {

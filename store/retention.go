@@ -56,6 +56,10 @@ type cleaner struct {
 	// pending counts the bytes of deleted files that are not yet freed.
 	pending atomic.Int64
 	counts  retentionCounts
+	// copyMu is held while messages are copied out of a log file and the file is deleted. It
+	// guards isStopped; see Store.StopDeletions.
+	copyMu    loop.Mutex
+	isStopped bool
 	// See Store.OnTrim.
 	onTrim atomic.Pointer[func(message.PhyOffset, []Trim)]
 	// See Store.DispatchedTo. It is nil until the broker has registered its services.
@@ -298,6 +302,12 @@ func (c *cleaner) keepsUnconsumed(f *format.Segment, v verdict) bool {
 // since it has expired. It takes an owed message that the tier lacks only if v allows that, or if
 // the message has been popped for too long and cannot be copied.
 func (c *cleaner) deleteUnlessOwed(f *format.Segment, overdue time.Duration, gone bool, v verdict) bool {
+	c.copyMu.Lock()
+	defer c.copyMu.Unlock()
+	if c.isStopped {
+		return false
+	}
+
 	// For pending messages a slave takes its master's word only if it must, because the records
 	// that have ended them may not have reached the slave.
 	if f.End <= c.s.PassedOnMaster() && errors.Is(c.s.Health(), ErrDiskFull) {
