@@ -64,8 +64,9 @@ func TestRetireListsWhatTheLagHides(t *testing.T) {
 		c.OK(line)
 	}
 	c.Becomes("topic describe T", "messages", "2")
-	for _, line := range []string{"consume T -g G", "consume T -g Elsewhere -b p2", "produce T hidden -b p1 -q 1",
-		"topic update T -b p1 -q 1 --yes", "produce T a -b p1 --delay 1h", "produce T a b -b p1 --delay-level 18",
+	// A queue can be hidden only while no group is waiting for its messages.
+	for _, line := range []string{"produce T hidden -b p1 -q 1", "topic update T -b p1 -q 1 --yes",
+		"consume T -g G", "consume T -g Elsewhere -b p2", "produce T a -b p1 --delay 1h", "produce T a b -b p1 --delay-level 18",
 		"produce C a -k k -b p1"} {
 		c.OK(line)
 	}
