@@ -2,10 +2,10 @@ package groups
 
 import (
 	"encoding/json"
+	"fmt"
 	"hash/crc32"
 	"maps"
 
-	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
@@ -21,7 +21,11 @@ type forbiddenValue struct {
 }
 
 func entryOf(config *wire.SubscriptionGroupConfig, owner account.ID, origin Origin) statelog.Entry {
-	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: encodeGroup(config, nil, owner, origin)}
+	// Append the member as text. A request can have thousands of groups, and encodeGroup would
+	// decode each group into a map.
+	value := owners.Encode(config, nil, owner)
+	value = fmt.Appendf(value[:len(value)-len("}")], ",%q:%s}", originMember, wire.EncodeBody(origin))
+	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: value}
 }
 
 func (t *Table) applyGroups(entries []statelog.Entry, at message.PhyOffset) error {
@@ -38,9 +42,12 @@ func (t *Table) applyGroups(entries []statelog.Entry, at message.PhyOffset) erro
 			return statelog.Invalid(e, err)
 		}
 		config.GroupName = e.Key
-		extra := statefile.Unknown(e.Value, config)
+		var stored struct {
+			Origin Origin `json:"peregrineOrigin"`
+		}
+		_ = json.Unmarshal(e.Value, &stored) // an origin that is invalid counts as empty
 		t.mu.Lock()
-		t.insert(config, nil, owners.In(extra)).origin.Store(originIn(extra))
+		t.insert(config, nil, owners.Decode(e.Value)).origin.Store(&stored.Origin)
 		t.mu.Unlock()
 	}
 	return nil
