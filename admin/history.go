@@ -135,7 +135,7 @@ func (h *historian) addGroup(ctx context.Context, group string) error {
 	var failed error
 	var all []*Record
 	for _, topic := range append(wire.RetryTopics(group, m.Topic), dead) {
-		copies, err := h.query(ctx, h.home, topic, m.ID, true)
+		copies, err := h.query(ctx, h.home, newQuery(topic, m.ID, byID))
 		failed = cmp.Or(failed, err)
 		all = append(all, copies...)
 	}
@@ -204,7 +204,7 @@ func (h *historian) addScheduled(ctx context.Context, groups []string) error {
 		h.note("a retry that is not yet due is shown only to Super users")
 		return nil
 	}
-	copies, err := h.query(ctx, h.home, message.ScheduleTopic, h.message.ID, true)
+	copies, err := h.query(ctx, h.home, newQuery(message.ScheduleTopic, h.message.ID, byID))
 	for _, c := range copies {
 		group, isRetry := strings.CutPrefix(c.Property(message.PropertyRealTopic), wire.RetryPrefix)
 		if isRetry && slices.Contains(groups, group) {
@@ -231,17 +231,14 @@ func (h *historian) addTraces(ctx context.Context) error {
 	if errors.Is(err, ErrNoTopic) {
 		return nil
 	}
+	records, queryErr := h.QueryAll(ctx, route, newQuery(wire.TraceTopic, h.message.ID, byKey))
 	var traces []Event
-	for _, p := range route {
-		records, queryErr := h.query(ctx, p.Broker, wire.TraceTopic, h.message.ID, false)
-		err = cmp.Or(err, queryErr)
-		for _, r := range records {
-			body, _ := r.PlainBody(traceBytesMax)
-			traces = appendTraces(traces, string(body), h.message.ID)
-		}
+	for _, r := range records {
+		body, _ := r.PlainBody(traceBytesMax)
+		traces = appendTraces(traces, string(body), h.message.ID)
 	}
 	h.events = append(h.events, traces...)
-	return err
+	return cmp.Or(err, queryErr)
 }
 
 // traceFields has, for each type of trace record, the positions of its fields (TraceDataEncoder).

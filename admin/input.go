@@ -98,6 +98,18 @@ func (p *Position) Set(text string) (err error) {
 	return errors.New("expected beginning, end, an offset, a duration such as 15m or a time such as 2026-01-31T08:00")
 }
 
+// parseTime sets millis to the Unix time of a Position that is an age or a time, unless text is
+// empty.
+func parseTime(text string, millis *int64) error {
+	var p Position
+	if p.Set(text) == nil && !p.time.IsZero() {
+		*millis = p.time.UnixMilli()
+	} else if text != "" {
+		return Usagef("invalid time %.40q: expected a duration such as 15m or a time such as 2026-01-31T08:00", text)
+	}
+	return nil
+}
+
 // Resolve returns the offset of p, within the range of q.
 func (c *Client) Resolve(ctx context.Context, p Position, q Queue) (offset int64, err error) {
 	switch offset = p.offset; {

@@ -9,7 +9,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"peregrine/internal/message"
@@ -17,37 +16,96 @@ import (
 	"peregrine/wire/client"
 )
 
-// queryMax is the default of maxMsgsNumBatch, the most that a broker returns for a key.
-const queryMax = 64
+const (
+	// queryMax is the default of maxMsgsNumBatch, the most that Apache RocketMQ returns for a key.
+	queryMax = 64
+	// queryBytesMax bounds the messages that a query holds of one broker. A broker returns the
+	// newest first, so none can be printed before the oldest has arrived.
+	queryBytesMax = 512 << 20
+)
 
-var errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
+var (
+	errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
+	errMoreMessages    = errors.New("there are more messages than one search can hold; give a shorter time range with --from and --to")
+)
 
-// query returns the newest messages of a topic on one broker that have the key or, if unique is
-// set, the id. It waits for an index that is catching up. If that takes longer than the timeout, it
-// returns what it has found with errIndexIncomplete.
-func (c *Client) query(ctx context.Context, b Server, topic, key string, unique bool) ([]*Record, error) {
+// KeyQuery selects the messages of a topic that have a key or an id.
+type KeyQuery = wire.QueryMessageRequestHeader
+
+// The values of KeyQuery.IndexType.
+const byKey, byID = "K", "U"
+
+func newQuery(topic, key, indexType string) KeyQuery {
 	// Leave out UniqueKeyQuery, because RocketMQ 4.9 rejects a signature that covers that field.
-	h := wire.QueryMessageRequestHeader{Topic: topic, Key: key, MaxNum: queryMax, EndTimestamp: math.MaxInt64, IndexType: new("K")}
-	if unique {
-		h.IndexType = new("U")
+	return KeyQuery{Topic: topic, Key: key, IndexType: &indexType, MaxNum: wire.QueryPageMax,
+		EndTimestamp: math.MaxInt64, Before: math.MaxInt64}
+}
+
+// NewKeyQuery returns the query for a key. from and to are the first and the last store time, as in
+// a Position, and may be empty.
+func NewKeyQuery(topic, key, from, to string) (KeyQuery, error) {
+	q := newQuery(topic, key, byKey)
+	err := cmp.Or(parseTime(from, &q.BeginTimestamp), parseTime(to, &q.EndTimestamp))
+	if err == nil && q.BeginTimestamp > q.EndTimestamp {
+		err = Usagef("the time range ends before it begins; give the earlier time first")
 	}
-	response, incomplete, err := c.awaitIndex(ctx, b, client.Request{Code: wire.RequestQueryMessage, Header: h})
-	if err != nil {
-		return nil, err
+	return q, err
+}
+
+// isMatch is needed because Apache RocketMQ also returns messages whose keys only have the same
+// hash, and compares times only to the second.
+func isMatch(q *KeyQuery, r *Record) bool {
+	hasKey := r.ID() == q.Key
+	if *q.IndexType == byKey {
+		hasKey = slices.Contains(strings.Split(r.Property(message.PropertyKeys), " "), q.Key)
 	}
-	if code := wire.ResponseCode(response.Code); code == wire.ResponseQueryNotFound {
-		return nil, incomplete
-	} else if code != wire.ResponseSuccess {
-		return nil, rejectionOf(b, response)
-	}
-	records, err := parseRecords(b, response.Body)
-	// Apache RocketMQ also returns messages whose keys only have the same hash.
-	return slices.DeleteFunc(records, func(r *Record) bool {
-		if unique {
-			return string(r.Topic) != topic || r.ID() != key
+	return hasKey && string(r.Topic) == q.Topic && q.BeginTimestamp <= int64(r.StoreTimestamp) && int64(r.StoreTimestamp) <= q.EndTimestamp
+}
+
+// query returns the messages of one broker that q selects, newest first. It reads them page by
+// page, and waits for an index that is catching up. An error means that others may be missing; it
+// comes with the messages found so far. A Session stops after one page, with errMoreMessages.
+func (c *Client) query(ctx context.Context, b Server, q KeyQuery) (found []*Record, _ error) {
+	page, held := q, 0
+	// Apache RocketMQ compares with a time that it has rounded down by up to a second.
+	page.BeginTimestamp = max(q.BeginTimestamp-time.Second.Milliseconds(), 0)
+	for page.Before > 0 {
+		response, incomplete, err := c.awaitIndex(ctx, b, client.Request{Code: wire.RequestQueryMessage, Header: page})
+		if err != nil {
+			return found, err
 		}
-		return string(r.Topic) != topic || !slices.Contains(strings.Split(r.Property(message.PropertyKeys), " "), key)
-	}), cmp.Or(err, incomplete)
+		if code := wire.ResponseCode(response.Code); code != wire.ResponseSuccess && code != wire.ResponseQueryNotFound {
+			return found, rejectionOf(b, response)
+		}
+		records, err := parseRecords(b, response.Body)
+		for _, r := range slices.Backward(records) {
+			if int64(r.PhyOffset) < page.Before && isMatch(&q, r) {
+				found = append(found, r)
+			}
+		}
+		held += len(response.Body)
+
+		isCut := string(response.Remark) == wire.RemarkQueryLimit
+		switch {
+		case len(records) == 0, incomplete != nil:
+			return found, cmp.Or(err, incomplete)
+		case len(response.Remark) > 0 && !isCut:
+			return found, fmt.Errorf("%s: %w: %.200s", b, errIndexIncomplete, response.Remark)
+		case len(records) < queryMax && !isCut:
+			return found, nil
+		case held >= queryBytesMax, c.inSession() && len(found) > 0:
+			return found, errMoreMessages
+		case int64(records[0].PhyOffset) < page.Before:
+			page.Before = int64(records[0].PhyOffset)
+		case int64(records[0].StoreTimestamp) < page.EndTimestamp:
+			// The broker ignores Before, as Apache RocketMQ does, so go on by time. That is not the
+			// first choice, because any number of messages can have the same time.
+			page.EndTimestamp = int64(records[0].StoreTimestamp)
+		default:
+			return found, fmt.Errorf(`%s returns only the newest messages of one second; read the others with "peregrine consume"`, b)
+		}
+	}
+	return found, nil
 }
 
 // awaitIndex repeats a request while its response says that the index is catching up. If that takes
@@ -65,32 +123,12 @@ func (c *Client) awaitIndex(ctx context.Context, b Server, request client.Reques
 	}
 }
 
-// QueryAll returns the newest messages on each broker of a route that have the key or, if unique is
-// set, the id. It sorts them by store time.
-func (c *Client) QueryAll(ctx context.Context, route []Placement, topic, key string, unique bool) ([]*Record, error) {
-	var held atomic.Int64
-	lists, err := Each(route, func(p Placement) ([]*Record, error) {
-		records, err := c.query(ctx, p.Broker, topic, key, unique)
-		for _, r := range records {
-			if c.inSession() && held.Add(int64(r.Size)) > searchBytesMax {
-				return nil, Usagef("the messages have more than %d MiB; choose a broker, to get fewer of them", searchBytesMax>>20)
-			}
-		}
-		if errors.Is(err, errIndexIncomplete) {
-			err = nil
-		}
-		return records, err
-	})
-	if c.indexLags.Load() {
-		c.note("warning: a broker's index is catching up, so messages may be missing")
-	}
-	if slices.ContainsFunc(lists, func(list []*Record) bool { return len(list) >= queryMax }) {
-		c.note("a broker returns only its newest %d messages with a key; there may be older ones", queryMax)
-	}
+// QueryAll returns the messages that q selects on the brokers of a route, by store time. An error
+// means that others may be missing; it comes with the messages that were found.
+func (c *Client) QueryAll(ctx context.Context, route []Placement, q KeyQuery) ([]*Record, error) {
+	lists, err := Each(route, func(p Placement) ([]*Record, error) { return c.query(ctx, p.Broker, q) })
 	records := slices.Concat(lists...)
-	slices.SortFunc(records, func(a, b *Record) int {
-		return cmp.Or(cmp.Compare(a.StoreTimestamp, b.StoreTimestamp), cmp.Compare(a.PhyOffset, b.PhyOffset))
-	})
+	slices.SortFunc(records, compareStored)
 	return records, err
 }
 
@@ -127,7 +165,12 @@ func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, err
 	if err != nil || len(records) > 0 {
 		return records, err
 	}
-	return c.QueryAll(ctx, route, topic, id, true)
+	records, err = c.QueryAll(ctx, route, newQuery(topic, id, byID))
+	if len(records) > 0 && (errors.Is(err, errIndexIncomplete) || errors.Is(err, errMoreMessages)) {
+		c.note("warning: there may be more copies of the message than these %d", len(records))
+		return records, nil
+	}
+	return records, err
 }
 
 // viewAll is viewMessage for several brokers.

@@ -162,9 +162,9 @@ func (r *RedrivePlan) destination(ctx context.Context, letter *Record) (to Queue
 // hasCopy reports whether an earlier run has sent the letter to the topic.
 func (r *RedrivePlan) hasCopy(ctx context.Context, brokers []Server, topic string, letter *Record) (bool, error) {
 	for _, b := range brokers {
-		copies, err := r.client.query(ctx, b, topic, letter.ID(), true)
+		copies, err := r.client.query(ctx, b, newQuery(topic, letter.ID(), byID))
 		// SYSTEM_ERROR means that the index is off or corrupt.
-		if RejectedWith(err, wire.ResponseSystemError) || errors.Is(err, errIndexIncomplete) {
+		if RejectedWith(err, wire.ResponseSystemError) || errors.Is(err, errIndexIncomplete) || errors.Is(err, errMoreMessages) {
 			r.warnUnsure(err)
 		} else if err != nil {
 			return false, err

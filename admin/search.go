@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"net/url"
 	"slices"
 	"strconv"
@@ -115,7 +117,7 @@ func (s *Session) Search(ctx context.Context, query Search, visit Visitor) (Sear
 // open checks the search, and returns its queues.
 func (r *searcher) open(ctx context.Context) ([]Queue, error) {
 	filter, err := NewFilter(r.Topic, r.Tag, r.SQL)
-	if err = cmp.Or(CheckName("topic", r.Topic), err); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	if r.Tag != "" && r.SQL != "" {
@@ -313,6 +315,8 @@ func addToBound(bound url.Values, q queueName, offset int64) {
 	bound.Set(q.broker, fmt.Sprintf("%s%d-%d.", bound.Get(q.broker), q.id, offset))
 }
 
+var errBound = Usagef("the parameters before and after must come from an earlier result of the same search")
+
 func parseBound(text string) (map[queueName]int64, error) {
 	values, err := url.ParseQuery(text)
 	bound := map[queueName]int64{}
@@ -326,43 +330,48 @@ func parseBound(text string) (map[queueName]int64, error) {
 		}
 	}
 	if err != nil || len(bound) > 2*searchQueuesMax {
-		return nil, Usagef("the parameters before and after must come from an earlier result of the same search")
+		return nil, errBound
 	}
 	return bound, nil
 }
 
-// Find visits the messages that have the id or, if id is empty, the key, newest first. complete is
-// false if visit has stopped before the last message. topic may be empty for an offset id.
-func (s *Session) Find(ctx context.Context, topic, id, key string, visit Visitor) (complete bool, err error) {
-	records, err := s.findRecords(ctx, topic, id, key)
+// FindKey visits up to count messages that q selects, newest first. before is empty, or the Older
+// of an earlier result, which has the log offset of the last visited message of each broker.
+func (s *Session) FindKey(ctx context.Context, q KeyQuery, before string, count int, visit Visitor) (result SearchResult, _ error) {
+	route, err := s.Route(ctx, q.Topic)
 	if err != nil {
-		return false, err
+		return result, err
 	}
-	for i, m := range slices.Backward(records) {
-		if !visit(m.Broker.Name, &m.View) {
-			return i == 0, nil
+	bound, boundErr := url.ParseQuery(before)
+	q.MaxNum = queryMax
+	var scans []*scan
+	for _, b := range BrokersOf(route) {
+		q.Before, err = strconv.ParseInt(cmp.Or(bound.Get(b.Name), fmt.Sprint(int64(math.MaxInt64))), 10, 64)
+		if err != nil || boundErr != nil || q.Before < 0 {
+			return result, errBound
 		}
+		found, err := s.query(ctx, b, q)
+		if err != nil && !errors.Is(err, errMoreMessages) {
+			return result, err
+		}
+		result.HasOlder = result.HasOlder || err != nil
+		scans = append(scans, &scan{found: found})
 	}
-	return true, nil
+	merger := &searcher{Search: Search{Count: count}, backwards: true}
+	merger.merge(scans, func(broker string, m *message.View) bool {
+		bound.Set(broker, fmt.Sprint(int64(m.PhyOffset)))
+		return visit(broker, m)
+	})
+	result.Older = bound.Encode()
+	result.HasOlder = result.HasOlder || slices.ContainsFunc(scans, func(q *scan) bool { return len(q.found) > 0 })
+	return result, nil
 }
 
-func (c *Client) findRecords(ctx context.Context, topic, id, key string) ([]*Record, error) {
-	if topic == "" && id != "" {
-		brokers, err := c.Brokers(ctx)
-		if err != nil {
-			return nil, err
-		}
-		return c.viewAll(ctx, brokers, "", id)
-	}
-	if err := CheckName("topic", topic); err != nil {
-		return nil, err
-	}
-	if id != "" {
-		return c.FindByID(ctx, topic, id)
-	}
-	route, err := c.Route(ctx, topic)
+// FindByOffsetID is FindByID for an offset id whose topic is unknown.
+func (c *Client) FindByOffsetID(ctx context.Context, id string) ([]*Record, error) {
+	brokers, err := c.Brokers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return c.QueryAll(ctx, route, topic, key, false)
+	return c.viewAll(ctx, brokers, "", id)
 }

@@ -145,7 +145,7 @@ func TestConsoleFindsMessages(t *testing.T) {
 		{"id=" + fmt.Sprintf("%032X", 0), "text", noID}, // its last half is the position of a message
 		{"id=" + inside, "text", noID},
 		{"id=" + ids[0][:16] + "FFFFFFFFFFFFFFFF", "text", noID},
-		{"topic=T&key=all", "incomplete", "true"},
+		{"topic=T&key=all", "hasOlder", "true"},
 		{"topic=T&key=missing", "items", "[]"},
 		{"topic=T&queue=0", "older hasOlder hasNewer", "broker-a=0-5. true false"},
 		{"topic=T&queue=0&from=0", "newer hasOlder hasNewer", "broker-a=0-20. false true"},

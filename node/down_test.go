@@ -115,7 +115,7 @@ func TestEveryCommandNamesABrokerThatIsDown(t *testing.T) {
 	succeeds := map[string]bool{
 		"health": false, "cluster replicas": false, "group seek": false, "group create": false, "group update": false,
 		"group delete": false, "topic create": false, "topic update": false, "topic delete": false, "config set": false,
-		"quota set": false, "apply": false, "cluster export": false, "topic export": false,
+		"quota set": false, "apply": false, "cluster export": false, "topic export": false, "message key": false,
 		"produce": true, "consume": true, "cluster status": true, "mqadmin resetOffsetByTime": true, "mqadmin deleteTopic": true,
 	}
 	for _, path := range commandPaths(allCommands()) {

@@ -139,6 +139,9 @@ func (s *Store) Query(q IndexQuery) (*IndexResult, error) {
 		return found, err
 	}
 	before := s.MinPhy()
+	if q.Before > 0 {
+		before = min(before, q.Before)
+	}
 	var v message.View
 	if message.ParseView(found.Body, &v) == nil {
 		// Retention may have deleted the file of the oldest match since the index found it. The

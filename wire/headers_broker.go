@@ -113,7 +113,13 @@ type QueryMessageRequestHeader struct {
 
 	// Apache RocketMQ 5.5 has added LastKey for its key index in RocksDB. peregrine ignores it.
 	LastKey *string `wire:"lastKey"`
+	// Before is peregrine's own field, for reading page by page. It selects the records before a
+	// log offset, and lets MaxNum be up to QueryPageMax.
+	Before int64 `wire:"peregrineBefore,omitempty"`
 }
+
+// QueryPageMax is the most records in the response to a QUERY_MESSAGE with Before.
+const QueryPageMax = 4096
 
 // QueryMessageResponseHeader is the response header of QUERY_MESSAGE (12). It describes the newest
 // indexed record.
@@ -227,3 +233,7 @@ type ReplyMessageRequestHeader struct {
 // RemarkIndexIncomplete is in the remark of a response to QUERY_MESSAGE while the index is catching
 // up, as after a crash. Apache RocketMQ never sends it.
 const RemarkIndexIncomplete = "the index is incomplete"
+
+// RemarkQueryLimit is the remark of a response to QUERY_MESSAGE that has only the newest records,
+// although they are fewer than MaxNum. Apache RocketMQ never sends it.
+const RemarkQueryLimit = "the search ended at a limit on its work, so there may be older messages"

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -12,8 +13,13 @@ import (
 )
 
 func (a *app) messageCommand() *cobra.Command {
-	return parent("message", "Look up messages, their history, timers and transactions; deliver one again",
-		a.command("key TOPIC KEY", "Show the newest messages with a key", a.messagesByKey),
+	var from, to string
+	key := a.command("key TOPIC KEY", "Show all messages with a key, oldest first", func(ctx context.Context, args []string) error {
+		return a.messagesByKey(ctx, args, from, to)
+	})
+	key.Flags().StringVar(&from, "from", "", "show only messages stored at or after this `TIME`, such as 2h (ago) or 2026-01-31T08:00")
+	key.Flags().StringVar(&to, "to", "", "show only messages stored at or before this `TIME`")
+	return parent("message", "Look up messages, their history, timers and transactions; deliver one again", key,
 		a.command("id TOPIC ID", "Show the message with a message id (msgId) or an offset id (offsetMsgId)", a.messagesByID),
 		a.command("offset TOPIC QUEUE OFFSET", "Show the message at an offset of a queue", a.messageByOffset),
 		a.command("history TOPIC ID", "Show whether each consumer group has reached a message, and the message's retries and traces",
@@ -24,14 +30,19 @@ func (a *app) messageCommand() *cobra.Command {
 			"BORN", "BROKER", "TOPIC", "ID", "PRODUCER-GROUP"))
 }
 
-func (a *app) messagesByKey(ctx context.Context, args []string) error {
+func (a *app) messagesByKey(ctx context.Context, args []string, from, to string) error {
+	q, err := admin.NewKeyQuery(args[0], args[1], from, to)
+	if err != nil {
+		return err
+	}
 	route, err := a.Route(ctx, args[0])
 	if err != nil {
 		return err
 	}
-	records, err := a.QueryAll(ctx, route, args[0], args[1], false)
-	if err != nil {
-		return err
+	records, err := a.QueryAll(ctx, route, q)
+	if err = cmp.Or(err, a.CheckComplete(ctx)); err != nil {
+		a.printDetails(records)
+		return fmt.Errorf("the result is incomplete: %w", err)
 	}
 	return a.printFound(records, fmt.Sprintf("topic %s has no message with the key %q", args[0], args[1]))
 }

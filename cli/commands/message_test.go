@@ -6,7 +6,9 @@ import (
 	"testing"
 
 	"peregrine/admin/admintest"
+	"peregrine/internal/exit"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -20,5 +22,22 @@ func TestAnOffsetIDOutlivesAChangeOfThePort(t *testing.T) {
 	stderr, _ := execute("message id T "+string(host.AppendMsgID(nil, 0))+flagsFor(s), "", &stdout)
 	if !strings.Contains(stdout.String(), "the body") {
 		t.Error(stderr)
+	}
+}
+
+// The server stands for Apache RocketMQ, which cannot page within one second.
+func TestAnIncompleteSearchByKeyFails(t *testing.T) {
+	for want, remark := range map[string]string{"only the newest messages of one second": "", "is corrupt": "an index file is corrupt"} {
+		var page []byte
+		for n := range 64 {
+			page = append(page, admintest.Encode(message.Record{Topic: []byte("T"), PhyOffset: message.PhyOffset(100 + n),
+				StoreTimestamp: 5000, Properties: []byte("KEYS\x01k")})...)
+		}
+		s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{wire.RequestQueryMessage: {Body: page, Remark: remark}})
+		var stdout strings.Builder
+		stderr, code := execute("message key T k --json"+flagsFor(s), "", &stdout)
+		testutil.Equal(t, "the exit code", code, exit.Failed)
+		testutil.Equal(t, "the printed messages", strings.Count(stdout.String(), "\n"), 64)
+		testutil.Contains(t, "the error", stderr, want)
 	}
 }

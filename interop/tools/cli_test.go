@@ -30,11 +30,27 @@ func TestCommandLine(t *testing.T) {
 
 func testCommandLine(t *testing.T, broker interop.Broker) {
 	for name, scenario := range map[string]func(interop.CommandLine){"messages": cliMessages, "bodies": cliBodies, "follow": cliFollow,
-		"topics": cliTopics, "groups": cliGroups, "dead letters": cliDeadLetters, "brokers": cliBrokers, "apply": cliApply} {
+		"topics": cliTopics, "groups": cliGroups, "dead letters": cliDeadLetters, "brokers": cliBrokers, "apply": cliApply,
+		"keys": cliKeys} {
 		t.Run(name, func(t *testing.T) {
 			scenario(interop.CommandLine{T: t, Namesrv: broker.NameServer(), Addr: broker.Addr()})
 		})
 	}
+}
+
+// cliKeys sends more messages with one key than Apache RocketMQ returns at once. Its index tells
+// times apart only by the second.
+func cliKeys(c interop.CommandLine) {
+	var bodies []string
+	for round := range 4 {
+		time.Sleep(2 * time.Second)
+		for n := range 30 {
+			bodies = append(bodies, fmt.Sprint(30*round+n))
+		}
+		c.Stdin = strings.Join(bodies[30*round:], "\n")
+		c.OK("produce keyed -k many")
+	}
+	c.Becomes("message key keyed many", "body", strings.Join(bodies, " "))
 }
 
 func cliMessages(c interop.CommandLine) {
@@ -66,6 +82,8 @@ func cliMessages(c interop.CommandLine) {
 	c.Is("message id orders "+c.Fields(first, "offsetId"), "body", "one")
 	c.Is("message offset orders 1 1", "body", "three")
 	c.Fails("message offset orders 1 2", "no message at offset 2")
+	c.Is("message key orders k2 --to "+middle, "body", "one")
+	c.Fails("message key orders k2 --from "+middle, "no message with the key")
 	c.Fails("message key orders k3", "no message with the key")
 	if out := c.OK("message key orders k1"); !strings.Contains(out, "region=eu\n") {
 		c.Error(out)

@@ -3,6 +3,7 @@ package console
 import (
 	"bytes"
 	"math"
+	"slices"
 	"unicode/utf8"
 
 	"peregrine/admin"
@@ -49,21 +50,37 @@ func Messages(r *Request) (any, error) {
 
 func (m *messages) find(r *Request) (err error) {
 	get := r.query.Get
-	if get("id") == "" && get("topic") == "" {
+	var records []*admin.Record
+	switch nameErr := admin.CheckName("topic", get("topic")); {
+	case get("topic") == "" && get("id") == "":
 		return invalid("topic is required")
-	}
-	if get("id") == "" && get("key") == "" {
+	case get("topic") == "":
+		records, err = r.session.FindByOffsetID(r.Context(), get("id"))
+		if err == nil && len(records) == 0 {
+			return notFound("no message has this offset id; for an id that a client generated, also give the topic")
+		}
+	case nameErr != nil:
+		return nameErr
+	case get("id") != "":
+		records, err = r.session.FindByID(r.Context(), get("topic"), get("id"))
+	case get("key") != "":
+		q, err := admin.NewKeyQuery(get("topic"), get("key"), get("since"), get("until"))
+		if err == nil {
+			m.SearchResult, err = r.session.FindKey(r.Context(), q, get("before"), messagesMax, m.add)
+		}
+		return err
+	default:
 		search := admin.Search{Topic: get("topic"), Tag: get("tag"), SQL: get("sql"), Text: get("text"),
 			Queue: int32(r.number("queue", -1, math.MaxInt32)),
 			Count: messagesMax, From: get("from"), Before: get("before"), After: get("after"), Tail: get("tail") == "true"}
 		m.SearchResult, err = r.session.Search(r.Context(), search, m.add)
-		return err
 	}
-	complete, err := r.session.Find(r.Context(), get("topic"), get("id"), get("key"), m.add)
-	if err == nil && len(m.Items) == 0 && get("topic") == "" {
-		return notFound("no message has this offset id; for an id that a client generated, also give the topic")
+	for _, record := range slices.Backward(records) {
+		if !m.add(record.Broker.Name, &record.View) {
+			break
+		}
 	}
-	m.Incomplete = !complete
+	m.Incomplete = m.Incomplete || len(m.Items) < len(records)
 	return err
 }
 

@@ -2,9 +2,11 @@ package index
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"io/fs"
+	"math"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -34,6 +36,9 @@ type Query struct {
 	Begin, End message.Millis // inclusive range of store times
 	Max        int            // records
 	BytesMax   int            // of all records together
+	// Before, unless it is 0, asks for a page: the newest records before this log offset, without a
+	// gap. The offset of the oldest record is then the Before of the next page.
+	Before message.PhyOffset
 }
 
 // Result is the outcome of a Query.
@@ -83,7 +88,8 @@ func (x *Index) QueryExcept(q Query, hidden func(*message.View) bool) (*Result, 
 	ready := x.ready
 	x.mu.RUnlock()
 
-	run := &queryRun{x: x, q: q, hidden: hidden, hash: q.Hash(), last: x.log.Confirmed(), result: &Result{Recovering: !ready}}
+	last := min(x.log.Confirmed(), cmp.Or(q.Before, math.MaxInt64))
+	run := &queryRun{x: x, q: q, hidden: hidden, hash: q.Hash(), last: last, result: &Result{Recovering: !ready}}
 	defer x.queries.add(run, time.Now())
 	if n := len(files); n > 0 && (files[n-1].header.Count > 1 || n > 1) {
 		run.result.LastTime = files[n-1].header.EndTime
@@ -94,7 +100,7 @@ func (x *Index) QueryExcept(q Query, hidden func(*message.View) bool) (*Result, 
 		h := &f.header
 		run.sorted = h.BeginTime <= h.EndTime && len(x.log.ClockSteps().Within(h.BeginPhy, h.EndPhy)) == 0
 		isOutOfRange := run.sorted && (h.BeginTime > q.End || h.EndTime < q.Begin)
-		if h.Count <= 1 || isOutOfRange {
+		if h.Count <= 1 || isOutOfRange || h.BeginPhy >= last {
 			continue
 		}
 		broken, err := run.file(f)

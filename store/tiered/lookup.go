@@ -256,6 +256,8 @@ type queryRun struct {
 	found     []foundRecord // the newest so far, newest first
 	blocks    int
 	truncated bool
+	// gapless is the log offset from which found has every match. It is 0 until a limit is met.
+	gapless int64
 }
 
 type foundRecord struct {
@@ -287,7 +289,7 @@ func (r *queryRun) search() error {
 
 	ended := func() bool { return index == nil || index.latest < r.q.Begin || index.object.From >= int64(r.before) }
 	for err == nil && !ended() {
-		if r.complete(index, forward) || r.late() {
+		if r.complete(index, forward) || r.late(index) {
 			return nil
 		}
 
@@ -321,10 +323,14 @@ func (r *queryRun) complete(next *entry, forward bool) bool {
 	return forward || (full && int64(r.found[n-1].phy) >= next.object.To)
 }
 
-// late reports whether a limit ends the search, and if so marks the result as truncated.
-func (r *queryRun) late() bool {
+// late reports whether a limit ends the search before it has finished with an index, and if so
+// marks the result as truncated.
+func (r *queryRun) late(unfinished *entry) bool {
 	late := r.blocks >= queryBlocksMax || time.Now().After(r.deadline)
-	r.truncated = r.truncated || late
+	if late {
+		r.truncated = true
+		r.gapless = max(r.gapless, unfinished.object.To)
+	}
 	return late
 }
 
@@ -350,7 +356,7 @@ func (r *queryRun) searchIndexes(batch []*entry) error {
 		}
 		for _, number := range slices.Backward(numbers[i]) {
 			// One block is always read, so that a slow tier still gives a result.
-			if r.blocks > 0 && r.late() {
+			if r.blocks > 0 && r.late(index) {
 				return nil
 			}
 			r.blocks++
@@ -379,6 +385,7 @@ func (r *queryRun) add(record []byte, v *message.View) {
 		size += len(f.record)
 		if i == r.q.Max || size > r.q.BytesMax {
 			r.truncated = r.truncated || i < r.q.Max
+			r.gapless = max(r.gapless, int64(f.phy)+1)
 			r.found = slices.Delete(r.found, i, len(r.found))
 			return
 		}
@@ -386,6 +393,11 @@ func (r *queryRun) add(record []byte, v *message.View) {
 }
 
 func (r *queryRun) result() *store.IndexResult {
+	if r.q.Before > 0 {
+		// The next page starts at the oldest record of this page, and would skip any match that
+		// the search has missed above that record.
+		r.found = slices.DeleteFunc(r.found, func(f foundRecord) bool { return int64(f.phy) < r.gapless })
+	}
 	result := &store.IndexResult{Records: len(r.found), Truncated: r.truncated}
 	for _, f := range slices.Backward(r.found) {
 		result.Body = append(result.Body, f.record...)

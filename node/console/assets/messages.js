@@ -88,6 +88,7 @@ async function results(query) {
           muted(`${forwards ? "oldest" : "newest"} first${query.tag || query.sql || query.text ? ` · ${format.count(found.examined)} searched` : ""}`),
           turn("Older", found.hasOlder, {before: found.older}), turn("Newer", found.hasNewer, {after: found.newer}),
         ],
+        query.key && [muted("newest first"), turn("Older", found.hasOlder, {before: found.older}), turn("Newest", query.before)],
       ].flat(),
       found.notes?.map(text => el("p.warning", text)),
       found.items.length > 0 ? found.items.map((m, i) => item(m, i === 0 && Boolean(!isSearch || query.queue))) : el("p.note", "No message was found."));
@@ -135,7 +136,7 @@ function searchForm(query, again) {
     from: [input("From", "from", "15m, 2026-01-31 08:00, 42"), ...filters],
     newest: filters,
     tail: filters,
-    key: [input("Key", "key", "one of the message's keys", "label.wide")],
+    key: [input("Key", "key", "one of the message's keys", "label.wide"), input("From", "since", "2h, 2026-01-31 08:00"), input("To", "until", "1h, 2026-01-31 09:00")],
     id: [input("Message id", "id", "an offset id needs no topic", "label.wide")],
   };
   const labels = [...new Set(Object.values(ways).flat())];
@@ -155,6 +156,7 @@ function searchForm(query, again) {
     event.preventDefault();
     const entered = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim()]));
     if (way.value === "from") entered.from = format.position(entered.from || "beginning");
+    if (way.value === "key") Object.assign(entered, {since: format.position(entered.since), until: format.position(entered.until)});
     if (way.value === "tail") entered.tail = true;
     const target = address("messages", entered);
     if (target === location.hash) again();

@@ -34,7 +34,10 @@ func (s *service) queryMessage(r *Request, h wire.QueryMessageRequestHeader) wir
 		}
 	}
 	q := store.IndexQuery{Topic: h.Topic, Key: h.Key, Begin: message.Millis(h.BeginTimestamp), End: message.Millis(h.EndTimestamp),
-		Max: min(int(h.MaxNum), s.Config.Get().MaxMsgsNumBatch), BytesMax: queryBytesMax}
+		Max: min(int(h.MaxNum), s.Config.Get().MaxMsgsNumBatch), BytesMax: queryBytesMax, Before: message.PhyOffset(max(h.Before, 0))}
+	if q.Before > 0 {
+		q.Max = min(int(h.MaxNum), wire.QueryPageMax)
+	}
 	isUnique := h.UniqueKeyQuery != nil && *h.UniqueKeyQuery
 	switch {
 	case h.IndexType != nil && *h.IndexType == "T":
@@ -85,7 +88,7 @@ func queryReply(found *store.IndexResult, lag int64, rebuilding bool) wire.Reply
 	} else if found.Corrupt {
 		why = "an index file is corrupt, so there may be more messages; the next start rebuilds it"
 	} else if found.Truncated {
-		why = "the search ended at a limit on its work, so there may be older messages"
+		why = wire.RemarkQueryLimit
 	}
 	if found.Records == 0 && (found.Truncated || found.Corrupt) {
 		return failure(wire.ResponseSystemError, "no message found: "+why)
