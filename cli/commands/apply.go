@@ -17,6 +17,7 @@ import (
 
 	"peregrine/admin"
 	"peregrine/internal/plural"
+	"peregrine/internal/textfile"
 )
 
 // apply is one run of the command. It plans all steps from what the brokers have, and only then
@@ -117,7 +118,7 @@ func (p *apply) readFile() (definitions, error) {
 		defer f.Close()
 		source = f
 	}
-	text, err := io.ReadAll(io.LimitReader(source, definitionsBytesMax+1))
+	text, err := io.ReadAll(io.LimitReader(textfile.NewReader(source), definitionsBytesMax+1))
 	if err != nil {
 		return definitions{}, err
 	}

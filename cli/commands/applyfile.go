@@ -1,16 +1,16 @@
 package commands
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"peregrine/internal/textfile"
 )
 
 // definitionsBytesMax bounds the file of apply. That is enough for about 100,000 topics.
@@ -33,19 +33,12 @@ func parseDefinitions(text []byte) (d definitions, _ error) {
 	if len(text) > definitionsBytesMax {
 		return d, fmt.Errorf("the YAML file has more than %d MiB; split it", definitionsBytesMax>>20)
 	}
-	decoder := yaml.NewDecoder(bytes.NewReader(text))
-	decoder.KnownFields(true)
-	if err := decoder.Decode(&d); err != nil {
-		return d, explainYAML(err)
+	if err := textfile.UnmarshalYAML(text, &d, false); err != nil {
+		return d, fmt.Errorf("%w; see docs/reference/definitions.md", err)
 	}
 	var root yaml.Node
-	if err := decoder.Decode(&root); err == nil {
-		return d, fmt.Errorf("line %d: a second YAML document begins; merge it into the first", root.Line)
-	} else if err != io.EOF {
-		return d, explainYAML(err)
-	}
-	if err := yaml.Unmarshal(text, &root); err != nil {
-		return d, explainYAML(err)
+	if yaml.Unmarshal(text, &root) != nil || len(root.Content) == 0 {
+		return d, errors.New("the YAML file is empty; expected topics, groups, users or quotas")
 	}
 	top := root.Content[0]
 	return d, cmp.Or(checkScalars(top),
@@ -70,23 +63,6 @@ func checkScalars(node *yaml.Node) error {
 		}
 	}
 	return nil
-}
-
-// explainYAML returns the first problem, without the names of our Go types.
-func explainYAML(err error) error {
-	if err == io.EOF {
-		return errors.New("the YAML file is empty; expected topics, groups, users or quotas")
-	}
-	text := strings.TrimPrefix(err.Error(), "yaml: ")
-	if list, ok := errors.AsType[*yaml.TypeError](err); ok {
-		text = list.Errors[0]
-	}
-	if field, _, ok := strings.Cut(text, " not found in type "); ok {
-		text = field + " is unknown"
-	} else if line, _, ok := strings.Cut(text, " cannot unmarshal "); ok {
-		text = line + " this kind of value does not belong here"
-	}
-	return fmt.Errorf("%s; see docs/reference/definitions.md", text)
 }
 
 func normalizeSection[D any](top *yaml.Node, section string, entries map[string]D, normalize func(*D, string) error) error {

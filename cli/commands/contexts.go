@@ -17,6 +17,7 @@ import (
 
 	"peregrine/admin"
 	"peregrine/internal/sysio"
+	"peregrine/internal/textfile"
 	"peregrine/wire/client"
 )
 
@@ -48,7 +49,7 @@ func loadContexts() (*contextsFile, error) {
 			return f, nil // in a container, HOME is often a directory that this user cannot enter
 		}
 	}
-	data, err := os.ReadFile(f.path)
+	data, err := textfile.Read(f.path)
 	if errors.Is(err, os.ErrNotExist) {
 		return f, nil
 	} else if err != nil {

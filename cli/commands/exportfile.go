@@ -15,6 +15,7 @@ import (
 
 	"peregrine/admin"
 	"peregrine/internal/message"
+	"peregrine/internal/textfile"
 	"peregrine/wire"
 )
 
@@ -202,7 +203,7 @@ type exportReader struct {
 }
 
 func newExportReader(source io.Reader) *exportReader {
-	lines := bufio.NewScanner(source)
+	lines := bufio.NewScanner(textfile.NewReader(source))
 	lines.Buffer(make([]byte, 64<<10), exportLineBytesMax)
 	return &exportReader{lines: lines}
 }

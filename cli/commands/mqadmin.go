@@ -17,12 +17,12 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
-	"go.yaml.in/yaml/v3"
 
 	"peregrine/admin"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
+	"peregrine/internal/textfile"
 	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -124,16 +124,17 @@ func toolsSecurity(s *client.Security) (err error) {
 		return nil
 	}
 	path := filepath.Join(home, "conf", "tools.yml")
-	data, err := os.ReadFile(path)
+	data, err := textfile.Read(path)
 	if err != nil {
 		return sysio.IgnoreMissing(err)
 	}
 	var user struct {
-		AccessKey string `yaml:"accessKey"`
-		SecretKey string `yaml:"secretKey"`
+		AccessKey string         `yaml:"accessKey"`
+		SecretKey string         `yaml:"secretKey"`
+		Others    map[string]any `yaml:",inline"` // Apache's tool ignores them too
 	}
-	if yaml.Unmarshal(data, &user) != nil { // its error could quote the password
-		return fmt.Errorf("%s is invalid: expected YAML with accessKey and secretKey", path)
+	if err := textfile.UnmarshalYAML(data, &user, true); err != nil {
+		return fmt.Errorf("%s is invalid: %w; expected YAML with accessKey and secretKey", path, err)
 	}
 	s.Credentials.AccessKey = user.AccessKey
 	s.Credentials.SecretKey = user.SecretKey

@@ -16,6 +16,7 @@ import (
 	"peregrine/admin"
 	"peregrine/admin/changetable"
 	"peregrine/internal/plural"
+	"peregrine/internal/textfile"
 	"peregrine/wire"
 )
 
@@ -155,10 +156,14 @@ func (a *app) eachBody(bodies []string, send func([]byte) error) error {
 	if len(bodies) > 0 {
 		return nil
 	}
+	input := textfile.NewReader(a.stdin)
 	if isTerminal(a.stdin) {
 		a.note("each line is sent as a message; end with Ctrl-D")
+		// A terminal sends no byte order mark. The search for a mark would hold back a first line
+		// of one letter until the user types the next line.
+		input = a.stdin
 	}
-	lines := bufio.NewScanner(a.stdin)
+	lines := bufio.NewScanner(input)
 	for lines.Buffer(nil, wire.MaxFrameSize); lines.Scan(); {
 		if len(lines.Bytes()) == 0 {
 			continue

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"peregrine/admin"
+	"peregrine/internal/textfile"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -158,7 +159,7 @@ func (a *app) readPassword(path string) (password string, err error) {
 		typed, err = term.ReadPassword(int(stdin.Fd()))
 		fmt.Fprintln(a.stderr)
 	default:
-		typed, err = io.ReadAll(io.LimitReader(a.stdin, passwordBytesMax))
+		typed, err = io.ReadAll(io.LimitReader(textfile.NewReader(a.stdin), passwordBytesMax))
 	}
 	password += strings.TrimRight(string(typed), "\r\n")
 	if err == nil && !isValidPassword(password) {

@@ -18,6 +18,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/sysio"
+	"peregrine/internal/textfile"
 )
 
 // grownConf is the file with which a lone broker becomes a replica. Its broker.conf stays, since
@@ -147,7 +148,7 @@ func (n *knownNode) addDerivedKeys(number int) error {
 func readNode(dir string, number int) (n knownNode, err error) {
 	id := fmt.Sprint("n", number)
 	path := filepath.Join(dir, id, "broker.conf")
-	n.text, err = os.ReadFile(path)
+	n.text, err = textfile.Read(path)
 	if err == nil {
 		n.settings, err = config.ParseChange(n.text)
 	}
@@ -276,7 +277,7 @@ func withSettings(text []byte, settings map[string]string) (string, error) {
 // addNode writes a node's directory as a whole, so that an interrupted run can be repeated.
 func (a *addition) addNode(ca *certificate, n node) error {
 	model := slices.Concat(a.old, a.known)[0]
-	secret, err := os.ReadFile(filepath.Join(a.dir, model.id, "cluster-secret"))
+	secret, err := textfile.Read(filepath.Join(a.dir, model.id, "cluster-secret"))
 	if err != nil {
 		return err
 	}
@@ -329,7 +330,7 @@ func (a *addition) prepareLoneBroker() error {
 		return err
 	}
 	path := filepath.Join(a.dir, "admin.env")
-	before, err := os.ReadFile(path)
+	before, err := textfile.Read(path)
 	if err != nil {
 		return sysio.IgnoreMissing(err)
 	}

@@ -1,6 +1,7 @@
 package security
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/textfile"
 )
 
 func renewCommand() *cobra.Command {
@@ -37,8 +39,10 @@ func renewCommand() *cobra.Command {
 
 // readAuthority returns the authority of init, if it lasts for so many days.
 func readAuthority(dir string, days int) (*certificate, error) {
-	ca, err := tls.LoadX509KeyPair(filepath.Join(dir, "ca.pem"), filepath.Join(dir, "ca.key"))
-	if err != nil {
+	certPEM, certErr := textfile.Read(filepath.Join(dir, "ca.pem"))
+	keyPEM, keyErr := textfile.Read(filepath.Join(dir, "ca.key"))
+	ca, err := tls.X509KeyPair(certPEM, keyPEM)
+	if err = cmp.Or(certErr, keyErr, err); err != nil {
 		return nil, fmt.Errorf(`reading the certificate authority: %w; name the directory of "peregrine security init"`, err)
 	}
 	// A certificate must not outlive its authority. Clients would refuse the certificate once the
@@ -96,7 +100,7 @@ func readServers(dir string, authority *x509.Certificate) (servers []serverFile,
 	}
 	for _, entry := range entries {
 		path := filepath.Join(dir, entry.Name(), "server.pem")
-		text, err := os.ReadFile(path)
+		text, err := textfile.Read(path)
 		if entry.Type().IsRegular() || os.IsNotExist(err) {
 			continue
 		} else if err != nil {

@@ -23,7 +23,7 @@ type tree struct {
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
 	"internal/allowlist internal/buffer internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
-	"internal/nested internal/stalls internal/terminal internal/tlsconfig internal/weakmap "
+	"internal/nested internal/stalls internal/terminal internal/textfile internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -33,7 +33,7 @@ var trees = map[string]tree{
 	"internal/budget":     {imports: "internal/account internal/linked internal/sysio"},
 	"internal/buffer":     {},
 	"internal/catalog":    {},
-	"internal/config":     {},
+	"internal/config":     {imports: "internal/textfile"},
 	"internal/diagnosis":  {imports: "internal/plural"},
 	"internal/exit":       {},
 	"internal/linked":     {},
@@ -48,7 +48,9 @@ var trees = map[string]tree{
 	"internal/stalls":     {imports: "internal/stagetime internal/sysio"},
 	"internal/proxyproto": {},
 	"internal/terminal":   {},
-	"internal/tlsconfig":  {imports: "internal/account internal/allowlist internal/config", layers: []string{".", "tlstest"}},
+	"internal/textfile":   {},
+	"internal/tlsconfig": {imports: "internal/account internal/allowlist internal/config internal/textfile",
+		layers: []string{".", "tlstest"}},
 	"internal/weakmap":    {},
 	"internal/uplot":      {},
 	"internal/lint":       {},
@@ -58,7 +60,7 @@ var trees = map[string]tree{
 	"internal/testutil":   {imports: "internal/sysio internal/sysio/memnet", layers: []string{". browser gotest overlay plant"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/loop internal/message internal/shrink internal/stagetime store store/commitlog"},
-	"wire": {imports: "internal/message internal/sysio internal/tlsconfig",
+	"wire": {imports: "internal/message internal/sysio internal/textfile internal/tlsconfig",
 		layers: []string{".", "client wiretest", "wiretest/differential"}},
 	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message internal/nested wire wire/client",
 		layers: []string{". registrar"}},

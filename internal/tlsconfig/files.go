@@ -9,10 +9,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"peregrine/internal/textfile"
 )
 
 // Files are the paths of PEM files. CA may be empty, and so may Cert and Key together.
@@ -72,7 +73,7 @@ func (s *source) load() (changed bool, err error) {
 	var contents [3][]byte
 	for i, path := range [...]string{s.files.Cert, s.files.Key, s.files.CA} {
 		if path != "" && err == nil {
-			contents[i], err = os.ReadFile(path)
+			contents[i], err = textfile.Read(path)
 		}
 	}
 	digest := sha256.Sum256(fmt.Append(bytes.Join(contents[:], []byte{0}), err))

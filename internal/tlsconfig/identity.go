@@ -10,10 +10,10 @@ import (
 	"errors"
 	"fmt"
 	"math/big"
-	"os"
 	"strings"
 
 	"peregrine/internal/config"
+	"peregrine/internal/textfile"
 )
 
 // NodeName is the DNS name that makes a certificate that of a node. Nodes are equals and change
@@ -95,7 +95,7 @@ func currentSecret(c *config.Config) (string, error) {
 	if c.ClusterSecretFile == "" {
 		return c.ClusterSecret, nil
 	}
-	data, err := os.ReadFile(c.ClusterSecretFile)
+	data, err := textfile.Read(c.ClusterSecretFile)
 	if err != nil {
 		return "", fmt.Errorf("peregrine.clusterSecretFile: %w", err)
 	}

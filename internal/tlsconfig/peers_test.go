@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -154,6 +155,29 @@ func TestUnsafeIdentitiesAreRefused(t *testing.T) {
 		}
 		if got := fmt.Sprint(err); !strings.Contains(got, c[1]) || strings.Contains(got, "hunter2") {
 			t.Errorf("%s: %s", c[0], got)
+		}
+	}
+}
+
+func TestFilesWithAByteOrderMarkGiveTheSameIdentity(t *testing.T) {
+	t.Parallel()
+	ca := tlstest.NewAuthority(t)
+	_, secret, _ := strings.Cut(tlstest.ClusterSecret, "=")
+	for encoding, marked := range testutil.WithByteOrderMarks(secret + "\r\n") {
+		secretFile := filepath.Join(t.TempDir(), "secret")
+		must(t, os.WriteFile(secretFile, []byte(marked), 0o600))
+		files := ca.Issue(tlsconfig.NodeName)
+		for _, path := range []string{files.Cert, files.Key} {
+			must(t, os.WriteFile(path, []byte(testutil.WithByteOrderMarks(string(read(t, path)))[encoding]), 0o600))
+		}
+		for settings, ofPeer := range map[string]string{
+			"peregrine.clusterSecretFile=" + secretFile: tlstest.ClusterSecret,
+			nodeFiles(files): nodeFiles(ca.Issue(tlsconfig.NodeName)),
+		} {
+			_, node := tlstest.Node(t, strings.Fields(settings)...)
+			_, peer := tlstest.Node(t, strings.Fields(ofPeer)...)
+			byServer, byClient := handshakeAsNode(t, node.Accept, connecting(peer))
+			testutil.Equal(t, encoding+": the nodes accept each other with "+settings, byServer && byClient, true)
 		}
 	}
 }

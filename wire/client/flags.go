@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/internal/textfile"
 	"peregrine/internal/tlsconfig"
 )
 
@@ -91,6 +92,6 @@ func (f *Flags) Security() (s Security, err error) {
 
 // ReadSecret returns the content of a file without its final line ending.
 func ReadSecret(path string) (string, error) {
-	data, err := os.ReadFile(path)
+	data, err := textfile.Read(path)
 	return strings.TrimRight(string(data), "\r\n"), err
 }

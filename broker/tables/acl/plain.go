@@ -1,20 +1,18 @@
 package acl
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/textfile"
 	"peregrine/wire"
 )
 
@@ -88,21 +86,13 @@ func (t *Table) readPlain() (sources []plainSource, err error) {
 	return sources, nil
 }
 
-var yamlLine = regexp.MustCompile(`line \d+`)
-
 // parsePlain merges the files. Of two accounts with one name, the first counts.
 func parsePlain(sources []plainSource) (merged plainFile, err error) {
 	seen := map[string]bool{}
 	for _, source := range sources {
 		var file plainFile
-		decoder := yaml.NewDecoder(bytes.NewReader(source.data))
-		// Reject unknown keys. If a misspelled topicPerms were ignored, its denials would be lost.
-		decoder.KnownFields(true)
-		if err := decoder.Decode(&file); err != nil && err != io.EOF {
-			// Report only the line number. The library's error quotes the input, which may be a
-			// password.
-			return merged, fmt.Errorf("%s: invalid YAML, an unknown key or a value of the wrong type %v", source.path,
-				yamlLine.FindAllString(err.Error(), 1))
+		if err := textfile.UnmarshalYAML(textfile.Decode(source.data), &file, true); err != nil {
+			return merged, fmt.Errorf("%s: %w", source.path, err)
 		}
 		merged.White = append(merged.White, file.White...)
 		for _, a := range file.Accounts {

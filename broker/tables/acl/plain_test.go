@@ -128,7 +128,8 @@ func TestInvalidPlainACLStopsTheStart(t *testing.T) {
 	}
 	for _, change := range [][2]string{{"read=SUB", "read"}, {"read=SUB", "re*=DENY"},
 		{"topicPerms:", "topicPerm:"}, {"admin: false", "admin: secret"}, {"secretKey: secret", "secretKey:"},
-		{"secretKey: secret", "secretKey: *secret"}, {"secretKey: secret", "secretKey:secret"}} {
+		{"secretKey: secret", "secretKey: *secret"}, {"secretKey: secret", "secretKey:secret"},
+		{"accounts:", "---\naccounts:"}, {"accounts:", "# \xd5\xcb\xba\xc5\naccounts:"}} {
 		for _, settings := range [][]string{plainEnabled, migrating} {
 			disk := write(t, faultfs.New(), plainPath, strings.Replace(plainSample, change[0], change[1], 1))
 			_, err := tryOpen(t, disk, "/home", settings...)
