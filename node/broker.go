@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"peregrine/broker"
+	"peregrine/broker/tables/acl"
 	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/loop"
@@ -44,6 +45,9 @@ func (n *Node) run() (failure Failure, err error) {
 	}
 	if err := CheckMembership(n.cfg, n.origins); err != nil {
 		return StoreFailure, err
+	}
+	if err := acl.CheckStillSecured(n.machine.FS, n.cfg, n.origins); err != nil {
+		return ConfigFailure, err
 	}
 	n.chooseNamesrv()
 	defer n.followAddressServer()()

@@ -4,6 +4,7 @@ import (
 	"os"
 	"slices"
 
+	"peregrine/broker/tables/acl"
 	"peregrine/internal/config"
 )
 
@@ -23,6 +24,9 @@ func (d *doctor) checkExposure() {
 	before := len(d.findings)
 	if err := d.cfg.CheckPeers(); err != nil {
 		d.add(check, fail, err.Error(), "peregrine security init writes the files of a whole cluster")
+	}
+	if err := acl.CheckStillSecured(d.fs, d.cfg, d.report.Origins); err != nil {
+		d.add(check, fail, err.Error(), "correct the configuration, or the broker will not start")
 	}
 	for _, o := range append(openings, d.fileOpenings()...) {
 		if o.isOpen {

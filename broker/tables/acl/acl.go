@@ -12,6 +12,7 @@
 //	admin.go     changes to users and policies; records.go puts them in the state log
 //	seal.go      keeps passwords out of the log and the tier
 //	plain.go     plain_acl.yml; address.go has its address patterns
+//	secured.go   keeps a store that has needed a password from starting without access control
 //
 // A front end finds the Rule of a request, and gets a Call from it by presenting the request's
 // signature. Call.Authorize then decides on each resource that the request names.
@@ -149,6 +150,12 @@ func Open(o Options) (*Table, error) {
 	if cfg.AclEnable || cfg.MigrateAuthFromV1Enabled {
 		if err := t.openPlain(t.seed); err != nil {
 			return nil, err
+		}
+	}
+	if cfg.AclEnable && o.Dir != "" {
+		// The marker only guards a later start, so a full disk must not stop this start.
+		if err := markPlain(o.FS, o.Dir); err != nil {
+			t.logger.Warn("cannot record in the store that it needs a password; the next start tries again", "err", err)
 		}
 	}
 
