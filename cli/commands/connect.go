@@ -35,6 +35,12 @@ func (o *options) addFlags(flags *pflag.FlagSet) {
 	o.dialFlags.Add(flags)
 }
 
+// addAsNodeFlag is for the commands that change the controllers.
+func (o *options) addAsNodeFlag(flags *pflag.FlagSet) {
+	flags.StringVar(&o.asNode, "as-node", os.Getenv("PEREGRINE_AS_NODE"), "authenticate as a node of the cluster instead of a user, "+
+		"with the cluster secret or node certificate in this broker.conf `FILE` (default $PEREGRINE_AS_NODE)")
+}
+
 // openClient sets the client from the flags. It connects to nothing yet.
 func (a *app) openClient() error {
 	if a.timeout <= 0 || a.timeout > 24*time.Hour {

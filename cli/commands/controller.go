@@ -49,8 +49,7 @@ func ControllerCommands() []*cobra.Command {
 	for _, cmd := range commands {
 		cmd.Flags().StringVarP(&list, "controller", "a", "",
 			"controllers, a `LIST` separated by ; (default: those of the brokers, or else "+defaultController+")")
-		cmd.Flags().StringVar(&a.options.asNode, "as-node", "", "authenticate as a node of the cluster instead of a user, "+
-			"with the cluster secret or node certificate in this broker.conf `FILE`")
+		a.addAsNodeFlag(cmd.Flags())
 		a.addFlags(cmd.Flags())
 	}
 	return commands

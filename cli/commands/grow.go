@@ -49,8 +49,7 @@ func (a *app) growCommand() *cobra.Command {
 		"that of the running broker. The command checks the files, tells you what to start\nand to restart, and waits until all three " +
 		"replicas have the messages. It changes nothing itself.\nRepeat it after an interruption. With peregrine.hosts, " +
 		"the files are those of the first three hosts\nin that list, in their order, and one file can be named more than once."
-	cmd.Flags().StringVar(&a.asNode, "as-node", "", "authenticate as a node of the cluster instead of a user, "+
-		"with the cluster secret or node certificate in this broker.conf `FILE`")
+	a.addAsNodeFlag(cmd.Flags())
 	return cmd
 }
 

@@ -32,8 +32,7 @@ func (a *app) promoteCommand() *cobra.Command {
 		"a `LIST` separated by ;")
 	flags.StringSliceVar(&p.old, "old", nil, "all brokers of the old region, a `LIST` of HOST:PORT separated by commas")
 	flags.BoolVar(&p.dryRun, "dry-run", false, "only show which messages may be lost")
-	flags.StringVar(&a.options.asNode, "as-node", "", "authenticate as a node of the cluster instead of a user, "+
-		"with the cluster secret or node certificate in this broker.conf `FILE`")
+	a.addAsNodeFlag(flags)
 	return cmd
 }
 
