@@ -78,6 +78,9 @@ func (r *Rejection) Error() string {
 		}
 	case wire.ResponseNoPermission:
 		hint = "check --access-key, the permissions of the user, the topic, the group and the broker, and that the group is not paused"
+		if strings.Contains(r.remark, "peregrine.trustedNetworks") {
+			hint = "see docs/reference/security.md"
+		}
 	case wire.ResponseTopicNotExist:
 		hint = `see "peregrine topic list"`
 	case wire.ResponseSubscriptionGroupNotExist:

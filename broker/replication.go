@@ -237,7 +237,7 @@ func (r *role) announceEpoch(epoch int32) {
 // lead accepts slaves.
 func (r *role) lead(group ha.Group) error {
 	master, err := ha.StartMaster(ha.MasterOptions{Options: r.options(), Listener: r.Listener, Allow: r.Allow, FS: r.b.fs,
-		Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged})
+		Networks: r.security.Networks, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.master = master

@@ -31,13 +31,20 @@ func (r route) method() string {
 }
 
 // guard returns the route with HTTP Basic authentication against the users of the access control.
+// Without access control, the route is served only to the trusted networks.
 func (e endpoints) guard(r route) perf.Route {
 	guarded := perf.Route{Method: r.method(), Path: r.path, Access: r.access, Handler: r.handler, Probe: r.need == "open"}
-	if e.users == nil || r.need == "open" {
+	if r.need == "open" {
+		// The probes are served to any address, because the health checks of a cloud's load
+		// balancer may come from public addresses.
 		return guarded
 	}
 	guarded.Access = func(request *http.Request) error {
-		if err := r.access(request); err != nil {
+		source, _ := netip.ParseAddrPort(request.RemoteAddr)
+		if err := e.networks.Check(source.Addr(), r.path); err != nil {
+			return err
+		}
+		if err := r.access(request); err != nil || e.users == nil {
 			return err
 		}
 		users := e.users()
@@ -46,7 +53,6 @@ func (e endpoints) guard(r route) perf.Route {
 				"so it cannot check a login")}
 		}
 		name, password, _ := request.BasicAuth()
-		source, _ := netip.ParseAddrPort(request.RemoteAddr)
 		rule := users.Rule(r.method()+" "+r.path, r.path, r.need)
 		check := rule.Password
 		if r.path == changesPath {

@@ -43,6 +43,7 @@ func (n *Node) run() (failure Failure, err error) {
 	if err := n.loadSecurity(); err != nil {
 		return ConfigFailure, err
 	}
+	defer n.trustNetworks()()
 	if err := CheckMembership(n.cfg, n.origins); err != nil {
 		return StoreFailure, err
 	}
@@ -97,7 +98,7 @@ func (n *Node) runBrokers(started func()) (failure Failure, err error) {
 		return failure, err
 	}
 	defer n.controller.stop()
-	defer n.followHAAllow()()
+	defer n.haAllow.FollowDNS(net.DefaultResolver.LookupNetIP, n.logger)()
 	defer n.security.Peers.FollowDNS(n.logger)()
 	if err := n.newManager(); err != nil {
 		return StoreFailure, err

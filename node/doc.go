@@ -37,6 +37,7 @@
 //   - broker.go, shutdown.go: the start, the replacement and the stop of a broker
 //   - storepath.go, dev.go: whether the store directory is the right one
 //   - tls.go, grpc.go: certificates and the gRPC port
+//   - networks.go: the peers that are served without access control
 //   - registration.go, replication.go: the links to name servers, replicas and controllers
 //   - warmup.go, leave.go: joining and leaving a cluster
 //   - standalone.go: what the kinds without a broker share

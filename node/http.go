@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"peregrine/broker/tables/acl"
+	"peregrine/internal/allowlist"
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
 	"peregrine/internal/tlsconfig"
@@ -25,6 +26,8 @@ type endpoints struct {
 	ready   func() perf.Readiness
 	users   func() *acl.Table // nil without access control; it returns nil during startup
 	tls     *tlsconfig.Server
+
+	networks *allowlist.Networks // nil with access control
 
 	console  *console.Console // nil for a name server
 	messages perf.Access
@@ -94,7 +97,7 @@ func (e endpoints) table() []route {
 // endpoints returns what a broker serves.
 func (n *Node) endpoints() endpoints {
 	e := endpoints{metrics: perf.NewRegistry(), live: n.liveness, ready: n.readiness, messages: n.mayReadMessages, tls: n.tls,
-		users: n.users(), hold: n.holdBroker, changes: n.mayChange}
+		users: n.users(), hold: n.holdBroker, changes: n.mayChange, networks: n.security.Networks}
 	n.registerMetrics(e.metrics)
 	n.console = n.newConsole()
 	e.console = n.console

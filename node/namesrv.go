@@ -54,7 +54,7 @@ func (n *Node) runNamesrv() (Failure, error) {
 	var server *remoting.Server
 	names, err := newNamesrv(sysio.OS{}, kvPath, fmt.Sprint(cfg.ListenPort), namesrv.Options{
 		Initial: settings, Logger: n.logger, Vouches: n.controller.vouches, CutOff: n.isCutOff, Ledgers: n.ledgers(),
-		Close: func(conn any, reason string) { server.CloseConn(conn, reason) },
+		Close: func(conn any, reason string) { server.CloseConn(conn, reason) }, Registered: n.followBroker,
 	})
 	if err != nil {
 		return StoreFailure, err

@@ -129,6 +129,7 @@ func New(o Options) *Node {
 		listening: make(chan struct{}),
 		fatal:     make(chan error, 1),
 	}
+	n.haAllow.Prefixes, n.haAllow.Hosts, _ = o.Config.HAAllowList() // checked when the configuration was loaded
 	n.state.Store(&perf.Readiness{Code: "starting", Reason: "starting", Percent: 0})
 	if o.OwnsProcess {
 		// Keep running when the terminal closes, or when the process that reads the log exits.

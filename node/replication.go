@@ -39,15 +39,6 @@ type replication struct {
 	interrupt atomic.Pointer[context.Context]
 }
 
-// followHAAllow fills haAllow, the list of addresses that may connect to the replication port. It
-// resolves the host names in the list again and again, until stop is called.
-func (n *Node) followHAAllow() (stop func()) {
-	prefixes, hosts, _ := n.cfg.HAAllowList() // checked when the configuration was loaded
-	n.haAllow.Prefixes = prefixes
-	n.haAllow.Hosts = hosts
-	return n.haAllow.FollowDNS(net.DefaultResolver.LookupNetIP, n.logger)
-}
-
 // listenHA opens the HA port, if the configuration suggests that there are slaves.
 func (n *Node) listenHA() (net.Listener, error) {
 	c := n.cfg

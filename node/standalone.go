@@ -20,6 +20,8 @@ type standalone struct {
 	fail    context.CancelCauseFunc
 	stopDNS func()
 
+	stopTrusting func()
+
 	namesrvPorts atomic.Pointer[gateway.Gateway] // nil unless a name server has started
 }
 
@@ -48,6 +50,7 @@ func (n *Node) startStandalone() (_ *standalone, failure Failure, err error) {
 	// of ending the process at once.
 	n.stopSignals()
 	s.stopDNS = n.security.Peers.FollowDNS(n.logger)
+	s.stopTrusting = n.trustNetworks()
 	n.controller.users.Store(s.access)
 
 	// Without a broker, the descriptors for its files are free for the controller.
@@ -64,6 +67,7 @@ func (s *standalone) stop() {
 	s.fail(nil)
 	s.access.Stop()
 	s.stopDNS()
+	s.stopTrusting()
 }
 
 // standaloneServer describes the running server of a standalone process.
@@ -91,7 +95,7 @@ func (server standaloneServer) readiness() perf.Readiness {
 func (s *standalone) serve(server standaloneServer) (Failure, error) {
 	s.registerProcess(server.metrics)
 	web, err := s.startHTTP(endpoints{metrics: server.metrics, live: server.live, ready: server.readiness, tls: s.tls,
-		users: fixedUsers(s.access)})
+		users: fixedUsers(s.access), networks: s.security.Networks})
 	if err != nil {
 		return PortFailure, err
 	}

@@ -20,6 +20,9 @@ type ForwardConnectionBody struct {
 	// a PROXY header, or else the same.
 	Source netip.AddrPort `json:"source,omitzero"`
 	Remote netip.AddrPort `json:"remote,omitzero"`
+	// Public is set if the client has a public address that the node does not admit by its own
+	// settings. The master then decides by that address.
+	Public netip.Addr `json:"public,omitzero"`
 	// Proxied means that the client reaches all brokers through this connection.
 	Proxied bool `json:"proxied,omitempty"`
 	// Authenticate means that the node has access control on, which it leaves to the master.

@@ -56,7 +56,7 @@ func (d *doctor) clientOpenings() []opening {
 	c := d.cfg
 	enforcing := c.TLSServerMode == config.TLSEnforcing
 	return []opening{
-		{!c.Authenticates(), "anyone who reaches a port can read, write and administer",
+		{!c.Authenticates(), "anyone who reaches a port from a trusted network can read, write and administer",
 			"set authenticationEnabled and authorizationEnabled, or begin with peregrine security init"},
 		{!enforcing, "clients may connect in plaintext, which others can read and replay", "set tls.server.mode=enforcing"},
 		{enforcing && c.TLSServerCertPath == "", "clients cannot verify the self-signed certificate", "set tls.server.certPath"},
@@ -67,7 +67,7 @@ func (d *doctor) nodeOpenings() []opening {
 	c := d.cfg
 	const fix = "set the same peregrine.clusterSecret on all nodes"
 	return []opening{
-		{!c.VerifiesPeers() && c.OpensHAPort(d.report.Origins), "the HA port serves the whole log, unencrypted, to anyone who connects",
+		{!c.VerifiesPeers() && c.OpensHAPort(d.report.Origins), "the HA port serves the whole log, unencrypted, to the trusted networks",
 			fix},
 		{!c.VerifiesPeers() && c.EnableControllerInNamesrv, "the controller takes changes without proof of identity", fix},
 		{c.VerifiesPeers() && !c.HasIdentity(), "other brokers and name servers are not verified, " +

@@ -21,6 +21,8 @@ type AccessConfig struct {
 	AuthenticationWhitelist string `key:"authenticationWhitelist" default:"" doc:"comma-separated request codes and gRPC request types that need no signature"`
 	AuthorizationWhitelist  string `key:"authorizationWhitelist" default:"" doc:"comma-separated request codes and gRPC request types that need no policy"`
 
+	TrustedNetworks string `key:"peregrine.trustedNetworks" default:"" doc:"public addresses, CIDR ranges and hosts that are served like private ones, although there is no access control"`
+
 	GRPCDateWindowSeconds int64 `key:"peregrine.grpcDateWindowSeconds" default:"54000" range:"1..100000000000" unit:"s" doc:"ACL: how far a gRPC call's signed date may be from the broker's clock"`
 
 	RepliesNeedUser bool `key:"peregrine.repliesNeedUser" default:"false" doc:"request-reply: only the user who asked gets the reply; default true with ACL, unless apachePeers is set"`
@@ -40,7 +42,7 @@ type AccessConfig struct {
 // accessKeys are the keys of AccessConfig that also apply to a standalone name server.
 var accessKeys = []string{
 	"aclEnable", "authenticationEnabled", "authorizationEnabled", "initAuthenticationUser", "innerClientAuthenticationCredentials",
-	"authenticationWhitelist", "authorizationWhitelist", "rocketmqHome", "peregrine.aclFile",
+	"authenticationWhitelist", "authorizationWhitelist", "rocketmqHome", "peregrine.aclFile", "peregrine.trustedNetworks",
 }
 
 // Authenticates reports whether requests must be signed.
@@ -94,6 +96,11 @@ func (l *loader) checkAccess(c *Config, home string) {
 	}
 	if c.RepliesNeedUser && !c.Authenticates() {
 		l.failKey("peregrine.repliesNeedUser", c, "without authentication there are no users; also set authenticationEnabled=true")
+	}
+	if _, _, err := parseHosts(c.TrustedNetworks); err != nil {
+		l.failKey("peregrine.trustedNetworks", c, err.Error())
+	} else if c.TrustedNetworks != "" && c.AdmitsOnlyKnownClients() {
+		l.warn(l.setting("peregrine.trustedNetworks", c), "has no effect, because clients from all addresses must prove who they are")
 	}
 	if c.MigrateAuthFromV1Enabled && !c.AuthenticationEnabled {
 		l.warn(l.setting("migrateAuthFromV1Enabled", c), "has no effect without authenticationEnabled=true")

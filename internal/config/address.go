@@ -13,11 +13,13 @@ import (
 
 // Address is the address advertised to clients.
 type Address struct {
-	Host    string // IP address, or a configured host name
-	Port    int    // 0 = listenPort
-	Local   bool   // Host is an address of one of this machine's interfaces
-	Reason  string // how it was chosen, for the log
-	Warning string // why remote clients may not reach it, or ""
+	Host  string // IP address, or a configured host name
+	Port  int    // 0 = listenPort
+	Local bool   // Host is an address of one of this machine's interfaces
+	// IsStated means that a setting names Host.
+	IsStated bool
+	Reason   string // how it was chosen, for the log
+	Warning  string // why remote clients may not reach it, or ""
 }
 
 // HostPort returns the address as host:port, for a broker that listens on listenPort.
@@ -134,10 +136,10 @@ func hostName(m Machine) string {
 func (c *Config) chooseAddress(m Machine) Address {
 	list, _ := m.Interfaces()
 	if host, port, _ := splitAdvertise(c.Advertise); host != "" {
-		return withWarning(Address{Host: host, Port: port, Reason: "set by peregrine.advertise"}, list)
+		return withWarning(Address{Host: host, Port: port, IsStated: true, Reason: "set by peregrine.advertise"}, list)
 	}
 	if c.BrokerIP1 != "" {
-		return withWarning(Address{Host: c.BrokerIP1, Reason: "set by brokerIP1"}, list)
+		return withWarning(Address{Host: c.BrokerIP1, IsStated: true, Reason: "set by brokerIP1"}, list)
 	}
 	return c.LocalAddress(m)
 }

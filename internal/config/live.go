@@ -272,11 +272,11 @@ func (c *Config) readvertise(old *Config, problems []error) error {
 	}
 	if newAddress {
 		host, port, _ := splitAdvertise(c.Advertise) // checked with the other settings
-		c.Advertised = Address{Host: host, Port: port, Reason: "set by peregrine.advertise"}
+		c.Advertised = Address{Host: host, Port: port, IsStated: true, Reason: "set by peregrine.advertise"}
 		c.BrokerIP1 = host
 	}
 	if newHost {
-		c.Advertised = Address{Host: c.BrokerIP1, Port: old.Advertised.Port, Reason: "set by brokerIP1"}
+		c.Advertised = Address{Host: c.BrokerIP1, Port: old.Advertised.Port, IsStated: true, Reason: "set by brokerIP1"}
 	}
 	if !newPort {
 		return nil

@@ -60,7 +60,7 @@ var trees = map[string]tree{
 	"internal/testutil":   {imports: "internal/sysio internal/sysio/memnet", layers: []string{". browser gotest overlay plant"}},
 	"flush":               {imports: "internal/message internal/stagetime"},
 	"dispatch":            {imports: "internal/loop internal/message internal/shrink internal/stagetime store store/commitlog"},
-	"wire": {imports: "internal/message internal/sysio internal/textfile internal/tlsconfig",
+	"wire": {imports: "internal/allowlist internal/message internal/sysio internal/textfile internal/tlsconfig",
 		layers: []string{".", "client wiretest", "wiretest/differential"}},
 	"node/namesrv": {imports: "internal/account internal/budget internal/loop internal/message internal/nested wire wire/client",
 		layers: []string{". registrar"}},

@@ -47,7 +47,9 @@ func UnmarshalYAML(text []byte, v any, hasSecrets bool) error {
 		return errors.New(problem)
 	}
 	// The library names no line for the two problems below, nor for a problem in the first line.
-	at := bytes.IndexFunc(text, func(r rune) bool { return r == unicode.ReplacementChar || (unicode.IsControl(r) && !unicode.IsSpace(r)) })
+	at := bytes.IndexFunc(text, func(r rune) bool {
+		return r == unicode.ReplacementChar || (unicode.IsControl(r) && !unicode.IsSpace(r))
+	})
 	if anchor, ok := strings.CutPrefix(problem, "unknown anchor '"); ok {
 		at = bytes.Index(text, []byte("*"+strings.TrimSuffix(anchor, "' referenced")))
 		problem = "a value that begins with * needs quotes"

@@ -36,6 +36,9 @@ func sendersOf(request *wire.Command) senders {
 // authorize decides whether the connection may send the request. The results mean the same as those
 // of an Authorizer.
 func (c *Controller) authorize(from *conn, request *wire.Command) (done func(wire.ResponseCode), denial *wire.Error) {
+	if err := c.checkAddress(from, request.Row().Name); err != nil {
+		return nil, reject(wire.ResponseNoPermission, "%v", err)
+	}
 	peers := c.options.Security.Peers
 	switch may := sendersOf(request); {
 	case from.node || !peers.Required():
@@ -49,4 +52,12 @@ func (c *Controller) authorize(from *conn, request *wire.Command) (done func(wir
 			"run peregrine controller with --as-node and a node's broker.conf, or set authenticationEnabled")
 	}
 	return func(wire.ResponseCode) {}, nil
+}
+
+// checkAddress refuses a peer with a public address, unless that peer has proved to be a node.
+func (c *Controller) checkAddress(from *conn, request string) error {
+	if from.node {
+		return nil
+	}
+	return c.options.Security.Networks.Check(from.ip(), request)
 }

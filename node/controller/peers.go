@@ -223,6 +223,9 @@ func (c *Controller) lendToRaft(socket net.Conn, in io.Reader) {
 }
 
 func (c *Controller) checkHello(h hello, from *conn) error {
+	if err := c.checkAddress(from, "Raft"); err != nil {
+		return err
+	}
 	isKnown := c.peerAddr(h.From) != ""
 	// Two members with empty directories may be missing in each other's controllerDLegerPeers. Each
 	// needs the other's answer before it can join, so answer such a probe from an unknown peer.

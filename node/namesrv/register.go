@@ -291,6 +291,9 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 		return failure(wire.ResponseNoPermission, "the controller has elected another master of this broker name")
 	}
 	r.elected = elected
+	if s.o.Registered != nil {
+		s.o.Registered(r.addr)
+	}
 	return s.addBroker(c, &r)
 }
 

@@ -54,6 +54,8 @@ type Options struct {
 	// DirectAddr, if not nil, returns the host:port at which a client reaches the embedded broker,
 	// or "" for the registered one.
 	DirectAddr func(client netip.Addr) string
+	// Registered, if not nil, gets the address in each registration of another process.
+	Registered func(addr string)
 	Logger     *slog.Logger
 	Now        func() message.Millis
 }

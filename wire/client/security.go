@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 
+	"peregrine/internal/allowlist"
 	"peregrine/internal/sysio"
 	"peregrine/internal/tlsconfig"
 	"peregrine/wire"
@@ -21,6 +22,8 @@ type Security struct {
 	// Peers is set in a server. With an identity, connections use the node handshake and carry no
 	// signatures. Credentials and TLS are then only for listed servers that fail that handshake.
 	Peers *tlsconfig.Peers
+	// Networks is set in a server without access control, and says whom its ports serve.
+	Networks *allowlist.Networks
 	// Network, if not nil, replaces the system's sockets.
 	Network sysio.Network
 }

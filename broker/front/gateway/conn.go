@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"errors"
+	"net/netip"
 	"time"
 
 	"peregrine/broker/front/frontend"
@@ -30,6 +31,8 @@ type conn struct {
 	isClient bool // it produces or consumes, unlike a tool or another node
 	outlived bool // it was served by a broker that has since been replaced
 	closed   bool
+
+	public netip.Addr // the client's address if that is not trusted; see public.go
 
 	revoked time.Time // since when its user is gone, or zero
 	// hasForeignUser means that only a master on another node has recognized the client's user.
@@ -70,6 +73,7 @@ func newConn(l *eventLoop, nc *netio.Conn, on listener) *conn {
 	c.client = frontend.Client{Port: on.port, Streams: c, Proxied: on.isProxy || (on.port == frontend.PortGRPC && g.o.BrokerName == "")}
 	c.registration.memory.Pool = g.kept
 	c.element.Value = c
+	c.judgeAddress()
 	// A client that is to use another node must get no HTTP/2 settings. It would count the
 	// connection as established, and would come back to this address instead of trying its next
 	// address.

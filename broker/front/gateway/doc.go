@@ -13,6 +13,7 @@
 //	late.go       the requests whose sender may have given up
 //	lite.go       where the calls for lite topics go
 //	nodes.go      the requests that only a member of the cluster may make
+//	public.go     what a client with a public address may do without access control
 //	revoked.go    closing the connections of a user that is gone
 //	console.go    connections on behalf of a user of the web console
 //	masters.go    where each master is, and whether it serves; topology.go has brokers and routes

@@ -201,6 +201,7 @@ var errUntrustedProxy = errors.New("PROXY header from a peer that is not in pere
 // proxied runs when a PROXY protocol header has named the client's address. With access control, it
 // closes the connection unless the header came from a peer in peregrine.trustedProxies.
 func (g *Gateway) proxied(nc *netio.Conn) {
+	nc.State.(*conn).judgeAddress()
 	if !g.o.Config.Authenticates() || nc.Remote == nc.Source {
 		return
 	}

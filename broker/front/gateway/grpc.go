@@ -146,6 +146,10 @@ type streamHandler struct{ conn *conn }
 // hot: 0 allocs.
 func (h streamHandler) Opened(s *h2.Stream) {
 	c := h.conn
+	if err := c.checkPublic(s.Path(), true); err != nil {
+		s.Finish(h2.PermissionDenied, err.Error())
+		return
+	}
 	if !c.started {
 		c.started = true
 		c.identify(s)

@@ -62,6 +62,7 @@ func (c *conn) acceptLink(cmd *wire.Command) {
 	isNode := c.net.Node
 	c.net.Node = false // from here on, the requests are those of a client
 	c.net.Remote = body.Remote
+	c.public = body.Public
 	switch {
 	case c.loop.state.broker.Access != nil:
 		// With access control, ignore body.Remote. The forwarder may have no access control, and
@@ -180,6 +181,10 @@ func (in *inbound) open(f linkFrame) {
 		return
 	}
 	in.lastCall = f.id
+	if err := c.checkPublic(in.lastHead.texts[0], true); err != nil {
+		in.finish(f.id, h2.PermissionDenied, err.Error())
+		return
+	}
 	c.recognizeCall(&in.lastHead)
 	bytes := callBytes + in.lastHead.bytes()
 	if len(c.streams) >= linkCallsMax || !in.memory.Take(c.net.Account(), int64(bytes)) {

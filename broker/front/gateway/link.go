@@ -81,6 +81,9 @@ func dial(u *upstream, addr string) *link {
 	body.Port = portNames[c.client.Port]
 	body.Source = c.net.Source
 	body.Remote = c.net.Remote
+	if c.isUnwelcome() {
+		body.Public = c.public
+	}
 	body.Proxied = c.client.Proxied
 	body.User = u.user
 	body.Producers = (*wire.ProducerRules)(g.o.Config.ProducerRules)

@@ -177,10 +177,14 @@ func (r *topicRoute) brokerOf(id int32, fallback []byte) []byte {
 // answerRoute serves GET_ROUTEINFO_BY_TOPIC (GetTopicRouteActivity).
 func (c *conn) answerRoute(cmd *wire.Command, arrived time.Time) *failure {
 	topic, _ := cmd.GetExt("topic")
-	found := c.loop.gateway.topology.route(c.net.Account(), topic, arrived)
+	g := c.loop.gateway
+	found := g.topology.route(c.net.Account(), topic, arrived)
 	switch {
 	case found == nil:
 		return failNoRoute
+	case c.isUnwelcome() && !found.mayBePublic && !g.o.Security.Peers.HasIdentity() && c.refusePublic(cmd, false):
+		// No master sees this request. So a separate proxy refuses it, unless the brokers may admit
+		// the client by their addresses or, as a node identity suggests, by their access control.
 	case len(found.QueueDatas) == 0:
 		c.reject(cmd, wire.ResponseTopicNotExist, "No topic route info in name server for the topic: "+names.Quote(string(topic)))
 	case !cmd.IsOneway():

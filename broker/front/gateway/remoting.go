@@ -24,6 +24,9 @@ func (c *conn) decode(frame []byte) *wire.Command {
 		return nil
 	}
 	c.net.Request = cmd.Row().Name
+	if c.public.IsValid() && c.refusePublic(cmd, isForClients(cmd)) {
+		return nil
+	}
 	isGuarded := cmd.Row().Traits&(wire.ForNodesOnly|wire.AdminChange) != 0
 	if isGuarded && (c.refuseStranger(cmd) || c.refuseLate(cmd)) {
 		return nil

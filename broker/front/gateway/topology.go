@@ -11,6 +11,7 @@ import (
 
 	"peregrine/broker/cluster"
 	"peregrine/internal/account"
+	"peregrine/internal/allowlist"
 	"peregrine/internal/loop"
 	"peregrine/wire"
 )
@@ -145,6 +146,8 @@ type topicRoute struct {
 	// cluster.AbsenceMax.
 	recent []wire.QueueData
 	left   map[string]time.Time // when each of those brokers was first missing
+	// mayBePublic means that a master has an address that may be meant for public clients.
+	mayBePublic bool
 }
 
 // newTopicRoute returns the successor of old, which may be nil.
@@ -233,7 +236,9 @@ func (t *topology) update(by account.ID, topic string, r *route) {
 	defer t.wakeLoops()
 	asked := time.Now()
 	data, err := t.gateway.directory.Route(topic)
+	mayBePublic := false
 	for i, b := range data.BrokerDatas {
+		mayBePublic = mayBePublic || allowlist.MayBePublic(b.BrokerAddrs[0])
 		// List the proxy's address as the master (id 0) even while a broker name in the view has no
 		// master. Clients then keep sending, and the gateway holds their requests during the
 		// election.
@@ -250,5 +255,6 @@ func (t *topology) update(by account.ID, topic string, r *route) {
 	r.asked = asked
 	if err == nil {
 		r.data = newTopicRoute(data, r.data)
+		r.data.mayBePublic = mayBePublic
 	}
 }

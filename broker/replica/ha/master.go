@@ -43,7 +43,9 @@ type MasterOptions struct {
 	Listener net.Listener
 	// Allow lists who may connect; nil means anyone.
 	Allow *allowlist.List
-	FS    sysio.FS // of the store
+	// Networks says who may connect while Peers demands no proof; nil means anyone.
+	Networks *allowlist.Networks
+	FS       sysio.FS // of the store
 
 	// The remaining fields are required in controller mode.
 	Group      Group
@@ -161,6 +163,9 @@ func (m *Master) admit(conn net.Conn) error {
 	remote, _ := netip.ParseAddrPort(conn.RemoteAddr().String())
 	if !m.Allow.Allows(remote.Addr()) && !m.Peers.IsApache(remote.Addr()) {
 		return errors.New("the address is not in peregrine.haAllow")
+	}
+	if !m.Peers.Required() && !m.Networks.Trusts(remote.Addr()) {
+		return errors.New("the address is public, and this broker has no access control; add the address to peregrine.trustedNetworks")
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net"
 	"slices"
 	"time"
 
@@ -60,6 +61,8 @@ type session struct {
 	fullDue time.Time        // zero while disconnected
 	version wire.DataVersion // of the last registration on this connection
 	failing bool             // the current outage has been logged
+	// viaLoopback makes the next connection go to this machine's loopback address; see fail.
+	viaLoopback bool
 }
 
 // wakeLocked starts the next attempt, and appends it to attempts if the name server is responsive.
@@ -124,8 +127,12 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	first := s.client == nil
 	s.id = settings.ID
 	if first {
+		addr := s.addr
+		if _, port, _ := net.SplitHostPort(addr); s.viaLoopback {
+			addr = net.JoinHostPort("127.0.0.1", port)
+		}
 		dialing, cancel := context.WithTimeout(ctx, dialTimeout)
-		conn, err := r.opts.Security.Dial(dialing, s.addr, wire.EncodingJSON)
+		conn, err := r.opts.Security.Dial(dialing, addr, wire.EncodingJSON)
 		cancel()
 		if err != nil {
 			return err
@@ -277,8 +284,14 @@ func (s *session) registerPage(
 // and would be left without a master until the successor registers.
 func (s *session) fail(err error) {
 	rejection, ok := errors.AsType[*client.ResponseError](err)
+	isRefused := ok && rejection.Code == wire.ResponseNoPermission
+	// On a cloud machine, namesrvAddr often has the machine's own public address, which no
+	// interface has. The name server then sees a public peer and refuses it, so try loopback next.
+	host, _, _ := net.SplitHostPort(s.addr)
+	ownHost, _, _ := net.SplitHostPort(s.listed)
+	s.viaLoopback = isRefused && host == ownHost && !s.viaLoopback
 	s.r.mu.Lock()
-	keep := s.asMaster && ok && rejection.Code == wire.ResponseNoPermission
+	keep := s.asMaster && isRefused
 	s.asMaster = keep
 	s.registered = false
 	s.next.full = true

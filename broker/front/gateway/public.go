@@ -1,0 +1,81 @@
+package gateway
+
+import (
+	"net/netip"
+
+	"peregrine/broker/front/frontend"
+	"peregrine/wire"
+)
+
+// Without access control, a client with a public address is refused, or may only produce and
+// consume; see allowlist.Networks. Its address is judged when it connects, so the requests of a
+// trusted client cost only a look at conn.public.
+//
+// The node to which the client has connected decides, because that node has the address that the
+// operator has given to the clients. A separate proxy often has no such setting, and does not know
+// whether the brokers have access control. It then names the client's address in its greeting, and
+// the master decides.
+
+// judgeAddress sets c.public. Call it again after a PROXY header.
+func (c *conn) judgeAddress() {
+	c.public = netip.Addr{}
+	// Source comes last and so wins: the PROXY header of a peer that is not trusted counts for
+	// nothing. The header of a trusted peer counts even if that peer is not in
+	// peregrine.trustedProxies, or a load balancer on a private network would let everyone in.
+	for _, addr := range [...]netip.Addr{c.net.Remote.Addr(), c.net.Source.Addr()} {
+		if !c.loop.gateway.o.Security.Networks.Trusts(addr) {
+			c.public = addr
+		}
+	}
+}
+
+// isUnwelcome reports whether this node would not let the client produce and consume.
+//
+// hot: 0 allocs.
+func (c *conn) isUnwelcome() bool {
+	return c.public.IsValid() && !c.loop.gateway.o.Security.Networks.ServesPublic()
+}
+
+// checkPublic returns the error for a request that the client's address does not allow, or nil.
+//
+// hot: 0 allocs unless it refuses.
+func (c *conn) checkPublic(request string, isForClients bool) error {
+	if !c.public.IsValid() || c.net.Node {
+		return nil
+	}
+	leavesItToMaster := c.loop.gateway.o.BrokerName == "" && c.client.Port != frontend.PortNamesrv
+	if isForClients && (leavesItToMaster || !c.isUnwelcome()) {
+		return nil
+	}
+	// Check judges the address again. A listed host name may have been resolved only after the
+	// client has connected, and a master may trust other networks than the proxy.
+	err := c.loop.gateway.o.Security.Networks.Check(c.public, request)
+	if err == nil {
+		c.public = netip.Addr{}
+	} else {
+		c.net.Penalize()
+	}
+	return err
+}
+
+// refusePublic is checkPublic for Remoting, and sends the error.
+//
+// hot: 0 allocs unless it refuses.
+func (c *conn) refusePublic(cmd *wire.Command, isForClients bool) (refused bool) {
+	err := c.checkPublic(cmd.Row().Name, isForClients)
+	if err != nil && !cmd.IsResponse() {
+		c.reject(cmd, wire.ResponseNoPermission, err.Error())
+	}
+	return err != nil
+}
+
+// isForClients reports whether producers or consumers send cmd. Some of them, such as "peregrine
+// consume", also ask for the brokers, for a topic's offsets and for their own group. That tells
+// them no more than routes and pulls do.
+func isForClients(cmd *wire.Command) bool {
+	switch cmd.Row().Code {
+	case wire.RequestGetBrokerClusterInfo, wire.RequestGetTopicStatsInfo, wire.RequestGetSubscriptionGroupConfig:
+		return true
+	}
+	return cmd.IsResponse() || cmd.Row().Has(wire.ForClients)
+}
