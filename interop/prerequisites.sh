@@ -98,7 +98,7 @@ for suite; do
 	cluster)
 		need_root
 		need_java
-		need_programs ip:iproute2 ss:iproute2 haproxy curl
+		need_programs ip:iproute2 ss:iproute2 nft:nftables haproxy curl
 		need_from_conda helm kubernetes-helm
 		;;
 	images)

@@ -45,18 +45,22 @@ func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 	n.logger.Info("started", "version", n.options.Version, "machine", sysio.Fingerprint(""), "flush", n.cfg.FlushDiskType,
 		"store", n.cfg.StorePathRootDir,
 		"advertised", n.addr, "why", advertised.Reason)
-	if advertised.Warning != "" && !n.cfg.Dev {
-		n.logger.Warn("check the advertised address", "hint", advertised.Warning)
-	}
-	if ip, _ := netip.ParseAddr(n.cfg.BindAddress); !ip.IsLoopback() && !n.cfg.Authenticates() {
+	reach := ""
+	switch ip, _ := netip.ParseAddr(n.cfg.BindAddress); {
+	case ip.IsLoopback() && !n.cfg.Dev:
+		reach = "; only this machine can connect, and --bind 0.0.0.0 or bindAddress=0.0.0.0 changes that"
+	case !ip.IsLoopback() && !n.cfg.Authenticates():
 		n.logger.Warn("listening without authentication", "bind", n.cfg.BindAddress,
-			"hint", "set authenticationEnabled, use a trusted network, or --bind 127.0.0.1")
+			"hint", "every machine on a private network can administer this broker; set authenticationEnabled, or --bind 127.0.0.1")
+	}
+	if advertised.Warning != "" && !n.cfg.Dev && reach == "" {
+		n.logger.Warn("check the advertised address", "hint", advertised.Warning)
 	}
 	_, grpc := n.broker.GRPCAddr()
 	n.logger.Info("loss window", "what", n.lossWindow())
-	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), %s, %s, %s, started in %s%s\n",
+	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), %s, %s, %s, started in %s%s%s\n",
 		n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver, describeListener("gRPC", grpc), describeListener("http", web),
-		took.Round(time.Millisecond), console)
+		took.Round(time.Millisecond), reach, console)
 	n.printBootLines(stdout)
 }
 

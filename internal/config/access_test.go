@@ -6,7 +6,7 @@ import (
 )
 
 func TestAccessControlChangesNoDefaultOfApache(t *testing.T) {
-	open, _, _ := load("")
+	open, _, _ := load("# no keys")
 	for _, text := range []string{"aclEnable=true", "authenticationEnabled=true\nauthorizationEnabled=true"} {
 		c, _, err := load(text)
 		if err != nil {

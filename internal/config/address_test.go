@@ -81,7 +81,7 @@ func TestAdvertisedAddress(t *testing.T) {
 		{"bound to loopback", machine("10.1.2.3", "", lo, eth), []string{"bindAddress=127.0.0.1"}, "127.0.0.1", "bindAddress", "loopback"},
 	} {
 		for range 20 {
-			cfg, _ := mustLoad(t, "", c.args...)
+			cfg, _ := mustLoad(t, "fileReservedTime=48", c.args...)
 			cfg.Resolve(c.m)
 			a := cfg.Advertised
 			if a.Host != c.want || !strings.Contains(a.Reason, c.reason) || (a.Warning == "") != (c.warning == "") ||
@@ -133,7 +133,7 @@ func TestBrokerNameIsTheHostName(t *testing.T) {
 		{nil, "host-1", nil, "host-1"}, {nil, "", nil, "DEFAULT_BROKER"}, {nil, "a/b", nil, "DEFAULT_BROKER"},
 		{nil, "x", errors.New("no name"), "DEFAULT_BROKER"}, {[]string{"brokerName=broker-a"}, "host-1", nil, "broker-a"},
 	} {
-		cfg, _ := mustLoad(t, "", c.args...)
+		cfg, _ := mustLoad(t, "fileReservedTime=48", c.args...)
 		m.Hostname = func() (string, error) { return c.host, c.err }
 		cfg.Resolve(m)
 		equal(t, c.host, cfg.BrokerName, c.want)
@@ -143,7 +143,7 @@ func TestBrokerNameIsTheHostName(t *testing.T) {
 func TestUnreadableInterfaces(t *testing.T) {
 	m := machine("", "")
 	m.Interfaces = func() ([]Interface, error) { return nil, errors.New("netlink: denied") }
-	c, _ := mustLoad(t, "")
+	c, _ := mustLoad(t, "", "--bind", "0.0.0.0")
 	c.Resolve(m)
 	if a := c.Advertised; a.Host != "127.0.0.1" || !strings.Contains(a.Reason, "netlink: denied") || a.Warning == "" {
 		t.Errorf("%+v", a)

@@ -34,7 +34,7 @@ var FlagSpecs = [...]FlagSpec{
 	{"print-important", "m", "printImportantConfig", "", "print the important keys and exit"},
 	{"store", "", "", "storePathRootDir", "keep the data in `DIR` (default ./peregrine-data; with -c, ~/store)"},
 	{"port", "", "", "listenPort", "serve clients on `PORT` (default 10911)"},
-	{"bind", "", "", "bindAddress", "listen only on this `IP` (default: all addresses)"},
+	{"bind", "", "", "bindAddress", "listen on this `IP`; 0.0.0.0 is all (default: loopback; all with -c, -n, --advertise or --hosts)"},
 	{"http", "", "", "peregrine.http", "serve console and metrics on `ADDR`: HOST:PORT, PORT or off (default 127.0.0.1:10920)"},
 	{"advertise", "", "", "peregrine.advertise", "tell clients to connect to `HOST[:PORT]` (default: address of the default route)"},
 	{"hosts", "", "", HostsKey, "form a cluster of the three machines in `LIST`, as in mq0,mq1,mq2"},
@@ -95,6 +95,7 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 	if c.Dev {
 		l.applyDevDefaults(c, env)
 	}
+	l.chooseBindAddress(c, env(LayoutEnv) != "")
 	likeApache := (l.report.File != "" && !c.Dev) || env(LayoutEnv) != ""
 	if _, set := l.settings["storePathRootDir"]; !set && likeApache && env("HOME") != "" {
 		c.StorePathRootDir = defaultStore(env) // where Apache keeps the data

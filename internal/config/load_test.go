@@ -14,19 +14,19 @@ import (
 func TestDefaultsNeedNoFile(t *testing.T) {
 	c, report := mustLoad(t, "")
 	for _, k := range Keys() {
-		if got := k.Get(c); got != k.Default && k.Name != "haListenPort" {
+		if got := k.Get(c); got != k.Default && k.Name != "haListenPort" && k.Name != "bindAddress" {
 			t.Errorf("%s = %q, default %q", k.Name, got, k.Default)
 		}
 	}
 	if len(report.Origins) > 0 || len(report.Lines()) > 0 || report.Print != PrintNothing || report.File != "" {
 		t.Errorf("%+v", report)
 	}
-	equal(t, "broker", c.BrokerAddr(), "0.0.0.0:10911")
+	equal(t, "broker", c.BrokerAddr(), "127.0.0.1:10911")
 	fast, ok := c.FastAddr()
-	equal(t, "VIP port", fast, "0.0.0.0:10909")
+	equal(t, "VIP port", fast, "127.0.0.1:10909")
 	equal(t, "has VIP port", ok, true)
 	namesrv, _ := c.NamesrvAddrToListen()
-	equal(t, "name server", namesrv, "0.0.0.0:9876")
+	equal(t, "name server", namesrv, "127.0.0.1:9876")
 	http, _ := c.HTTPAddr()
 	equal(t, "HTTP", http, "127.0.0.1:10920")
 	equal(t, "log", c.CommitLogDir(), "peregrine-data/commitlog")
@@ -49,7 +49,7 @@ func TestListenAddresses(t *testing.T) {
 		{"peregrine.http=0.0.0.0:0", "0.0.0.0:9876", "0.0.0.0:0", "0.0.0.0:10909"},
 		{"peregrine.http=[::]:80", "0.0.0.0:9876", "[::]:80", "0.0.0.0:10909"},
 	} {
-		cfg, _ := mustLoad(t, "", c.setting)
+		cfg, _ := mustLoad(t, "brokerName=a", c.setting)
 		namesrv, _ := cfg.NamesrvAddrToListen()
 		http, _ := cfg.HTTPAddr()
 		fast, _ := cfg.FastAddr()

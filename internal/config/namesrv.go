@@ -42,6 +42,7 @@ func LoadNamesrv(path string, args []string, readFile func(string) ([]byte, erro
 	l.readJavaProperties(Getenv)
 	l.readTLSFile(readFile)
 	c := l.build()
+	l.chooseBindAddress(c, false)
 	l.checkTLS(c)
 	l.checkAddresses(c)
 	l.checkStandaloneController(c)

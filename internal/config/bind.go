@@ -1,0 +1,38 @@
+package config
+
+import (
+	"slices"
+	"strings"
+)
+
+// networkKeys show that the operator expects clients or nodes on other machines.
+var networkKeys = []string{
+	"brokerIP1", "brokerIP2", "peregrine.advertise", "peregrine.grpcAdvertise", "remotingAccessAddr", HostsKey, "namesrvAddr",
+	"fetchNamesrvAddrByAddressServer", "controllerAddr", "controllerDLegerPeers", "dLegerPeers", "haMasterAddress", "peregrine.haAllow",
+	"peregrine.forwardAllow", "peregrine.apachePeers", "peregrine.trustedProxies", "peregrine.trustedNetworks", "aclEnable",
+	"authenticationEnabled",
+}
+
+// chooseBindAddress keeps a broker on loopback unless something asks for more. A file asks for more
+// by itself, because Apache's files rely on the default of all addresses. The file of our package
+// therefore has bindAddress=auto, with which only the networkKeys count.
+func (l *loader) chooseBindAddress(c *Config, standsInForApache bool) {
+	isBroker := !l.isProxy && l.namesrv == nil
+	hasFile := l.report.File != "" || l.report.ProxyFile != ""
+	isUnconfigured := isBroker && !l.isSet("bindAddress") && !hasFile && !standsInForApache
+	if c.BindAddress != autoText && !isUnconfigured {
+		return
+	}
+	asksForMore := func(key string) bool {
+		s := l.settings[key]
+		if s.Origin.Name == namesrvEnv {
+			// This variable is often set for the admin commands, with this broker's own address.
+			return slices.ContainsFunc(c.NameServers(), func(addr string) bool { return !isLoopback(addr) })
+		}
+		return s.Value != "" && !strings.EqualFold(s.Value, "false")
+	}
+	c.BindAddress = "127.0.0.1"
+	if !c.Dev && (!isBroker || slices.ContainsFunc(networkKeys, asksForMore)) {
+		c.BindAddress = "0.0.0.0"
+	}
+}
