@@ -162,7 +162,7 @@ func TestChartValuesReachTheBroker(t *testing.T) {
 	objects := renderChart(t, `
 graceSeconds: 100
 config: {maxMessageSize: 8388608, flushDiskType: SYNC_FLUSH, autoCreateTopicEnable: false}
-service: {type: LoadBalancer, advertisedHost: mq.example.com, annotations: {a: b}}
+service: {type: LoadBalancer, allowAnonymous: true, advertisedHost: mq.example.com, annotations: {a: b}}
 tls: {existingSecret: certificate}
 persistence: {storageClass: fast}
 networkPolicy: {adminFrom: [{podSelector: {}}]}
@@ -188,7 +188,8 @@ spreadBy: ""`)
 func TestChartTakesANumberOfBrokerNames(t *testing.T) {
 	one, three := renderChart(t, ""), renderChart(t, "brokerNames: 3")
 	for name, object := range one {
-		if !reflect.DeepEqual(object, three[name]) {
+		// Each rendering draws its own secret. An upgrade keeps the installed Secret.
+		if !reflect.DeepEqual(object, three[name]) && object.Kind != "Secret" {
 			t.Errorf("further names change %s, which may restart pods", name)
 		}
 	}

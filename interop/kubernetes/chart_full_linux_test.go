@@ -122,18 +122,23 @@ func upgradeAndLockDown(r *release, clients string) {
 	s := r.startClients(clients, clientOptions{nameServer: "peregrine-namesrv:9876", endpoint: "peregrine:8081", password: password})
 
 	r.setImage(r.image)
-	for _, command := range []string{helmUpgrade, "helm rollback peregrine --wait --timeout 15m", helmUpgrade} {
-		planned(s, command, func() {
-			r.sh("%s", command)
+	for _, step := range []struct{ command, secret string }{
+		{helmUpgrade, "offered"}, {"helm rollback peregrine --wait --timeout 15m", ""}, {helmUpgrade, "offered"}, {helmUpgrade, "demanded"},
+	} {
+		planned(s, step.command, func() {
+			r.sh("%s", step.command)
 			r.awaitHealth(1)
 		})
+		stage := r.sh(`kubectl get pod peregrine-0 -o jsonpath='{.metadata.annotations.peregrine/cluster-secret}'`)
+		testutil.Equal(r.t, "the use of the cluster secret after "+step.command, stage, step.secret)
 	}
+	r.expectFailure("kubectl exec client -- peregrine controller elect broker-a 1 --yes -n peregrine-namesrv:9876", "only a node")
 
 	p := r.open("operate/lock-down-kubernetes.md")
 	p.follow("peregrine-users", "peregrine-tls", "existingSecret")
 	before := r.podIDs()
 	r.expectFailure(helmUpgrade, "cannot be added or removed while the pods run")
-	r.expectFailure(helmUpgrade+" --set cluster.existingSecret=", "set cluster.existingSecret")
+	r.expectFailure(helmUpgrade+" --set cluster.existingSecret=", "auth.existingSecret cannot be added")
 	testutil.Equal(r.t, "the pods after the refused upgrades", r.podIDs(), before)
 	unplanned(s, "locking down", func() {
 		secureOnlyOnePod(r)

@@ -53,8 +53,7 @@ func TestValueWithoutAnEffectIsRefused(t *testing.T) {
 		"config: {authenticationEnabled: true}":           "set auth.existingSecret",
 		"config: {authorizationEnabled: true}":            "authorizationEnabled, which has no effect while ACL is off",
 		"config: {initAuthenticationUser: '{}'}":          "initAuthenticationUser, which has no effect while ACL is off",
-		"config: {tls.server.mode: enforcing}":            "set cluster.existingSecret",
-		"config: {aclEnable: true}":                       "set cluster.existingSecret",
+		"service: {type: LoadBalancer}":                   "anyone who reaches the Service",
 		"service: {type: NodePort}":                       "set service.advertisedHost",
 		"service: {nodePorts: {grpc: 30081}}":             "unless service.type is NodePort",
 		"podLabels: {peregrine/namesrv: 'false'}":         "podLabels must not have",
@@ -62,11 +61,14 @@ func TestValueWithoutAnEffectIsRefused(t *testing.T) {
 		"podMonitor: {enabled: true}":                     "networkPolicy.adminFrom",
 		monitored + secured:                               "podMonitor.endpoint.basicAuth",
 
-		monitored + "cluster: {existingSecret: c}\nconfig: {tls.server.mode: enforcing}": "podMonitor.endpoint.scheme",
-		"tls: {existingSecret: t}\nconfig: {tls.server.mode: disabled}":                  "tls.existingSecret has no effect",
-		"tls: {existingSecret: t}\nconfig: {tls.server.certPath: /a}":                    "remove tls.existingSecret",
-		"networkPolicy: {enabled: false, adminFrom: [{podSelector: {}}]}":                "while networkPolicy.enabled is false",
-		"serviceAccount: {existingName: a, annotations: {a: b}}":                         "no effect on an existing account",
+		monitored + "cluster: {existingSecret: c}\nconfig: {tls.server.mode: enforcing}":          "podMonitor.endpoint.scheme",
+		"service: {type: NodePort, advertisedHost: a, nodePorts: {remoting: 30080, grpc: 30081}}": "service.allowAnonymous=true",
+
+		secured + "config: {authenticationEnabled: false}":                "remove that value to turn ACL off",
+		"tls: {existingSecret: t}\nconfig: {tls.server.mode: disabled}":   "tls.existingSecret has no effect",
+		"tls: {existingSecret: t}\nconfig: {tls.server.certPath: /a}":     "remove tls.existingSecret",
+		"networkPolicy: {enabled: false, adminFrom: [{podSelector: {}}]}": "while networkPolicy.enabled is false",
+		"serviceAccount: {existingName: a, annotations: {a: b}}":          "no effect on an existing account",
 
 		// After --reuse-values from the chart 0.2.0, these two values are missing.
 		"podSecurityContext: null\nextraVolumeMounts: null": "--reset-then-reuse-values",
@@ -103,6 +105,11 @@ func TestValuesReachTheObjects(t *testing.T) {
 		"resources: {requests: {cpu: 12500m}}": {"peregrine.eventLoops=6\n"},
 		"resources: {limits: {cpu: 4}}":        {"graceMs=45000\n  peregrine-1.conf"},
 		"config: {peregrine.eventLoops: 5}":    {"graceMs=45000\n    peregrine.eventLoops=5\n  peregrine-1.conf"},
+
+		"config: {authenticationEnabled: false}":                   {"authenticationEnabled=false"},
+		"config: {tls.server.mode: enforcing}":                     {"name: peregrine-identity", "peregrine/cluster-secret: demanded"},
+		"service: {type: LoadBalancer, allowAnonymous: true}":      {"type: LoadBalancer"},
+		"service: {type: LoadBalancer}\nauth: {existingSecret: a}": {"type: LoadBalancer", "name: peregrine-identity"},
 
 		// The chart's file comes last, so that a line in the Secret cannot turn ACL off.
 		"auth: {existingSecret: a}\ncluster: {existingSecret: c}": {

@@ -18,14 +18,13 @@ brokerNames: 1
 config: {}
 
 auth:
-  # The name of a Secret whose item broker.conf sets initAuthenticationUser. It turns ACL on, for which the pods also need
-  # cluster.existingSecret. All items of the Secret are mounted in /etc/peregrine/auth. That broker.conf may have further keys,
-  # but the keys of the chart and those under config override them.
+  # The name of a Secret whose item broker.conf sets initAuthenticationUser. It turns ACL on. All items of the Secret are mounted in
+  # /etc/peregrine/auth. That broker.conf may have further keys, but the keys of the chart and those under config override them.
   existingSecret: ""
 
 cluster:
-  # The name of a Secret whose item cluster-secret has 32 or more random characters. The pods then verify
-  # each other and encrypt their traffic.
+  # The name of a Secret whose item cluster-secret has 32 or more random characters. With it the pods verify each other and encrypt their
+  # traffic. Empty = the chart generates the Secret. Name your own if a tool such as Argo CD renders the chart.
   existingSecret: ""
 
 tls:
@@ -37,6 +36,9 @@ tls:
 service:
   # ClusterIP, NodePort or LoadBalancer.
   type: ClusterIP
+  # The types NodePort and LoadBalancer need auth.existingSecret, unless this is true. Anyone who reaches the Service can then send to
+  # and read every topic.
+  allowAnonymous: false
   annotations: {}
   # The host that the routes of port 8080 name; empty = the DNS name of the Service. Set it if Remoting clients come from outside
   # Kubernetes. The type NodePort needs it.

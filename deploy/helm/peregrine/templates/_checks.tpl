@@ -65,7 +65,10 @@ peregrine.{{ . }}: ""
 {{- end }}
 brokerName: set the chart's value brokerName instead
 peregrine.graceMs: set graceSeconds instead
-authenticationEnabled: set auth.existingSecret to turn ACL on
+{{- /* A volume that has needed a password is served without one only if this key is false. */}}
+{{- if or .Values.auth.existingSecret (ne ((.Values.config).authenticationEnabled | toString) "false") }}
+authenticationEnabled: set auth.existingSecret to turn ACL on, or remove that value to turn ACL off
+{{- end }}
 {{- if .Values.cluster.existingSecret }}
 peregrine.clusterSecretFile: remove it, or remove cluster.existingSecret
 {{- end }}
@@ -85,12 +88,15 @@ tls.server.keyPath: remove it, or remove tls.existingSecret
 {{- else if $ports }}
   {{- fail "service.nodePorts has no effect unless service.type is NodePort; set that type, or remove the ports" }}
 {{- end }}
+{{- if and (ne $service.type "ClusterIP") (not (include "peregrine.hasACL" .)) (not $service.allowAnonymous) }}
+  {{- fail (printf "with service.type=%s and without ACL, anyone who reaches the Service could send to and read every topic; set auth.existingSecret, as in docs/operate/lock-down-kubernetes.md, or set service.allowAnonymous=true if only a trusted network reaches the Service" $service.type) }}
+{{- end }}
 {{- if and .Values.networkPolicy.adminFrom (not .Values.networkPolicy.enabled) }}
   {{- fail "networkPolicy.adminFrom has no effect while networkPolicy.enabled is false; enable the policy, or remove the peers" }}
 {{- end }}
 {{- end }}
 
-{{/* A replica with ACL or enforced TLS does not start unless it can prove to the other pods that it is a member of the cluster. */}}
+{{/* A replica with ACL or enforced TLS accepts only the pods that can prove that they are members of the cluster. */}}
 {{- define "peregrine.checkIdentity" }}
 {{- $config := .Values.config | default dict }}
 {{- $mode := get $config "tls.server.mode" }}
@@ -104,16 +110,8 @@ tls.server.keyPath: remove it, or remove tls.existingSecret
     {{- fail (printf "config has the key %s, which has no effect while ACL is off; set auth.existingSecret to turn ACL on, as in docs/operate/lock-down-kubernetes.md" $key) }}
   {{- end }}
 {{- end }}
-{{- $needsIdentity := or $hasACL (eq $mode "enforcing") }}
-{{- $identityKeys := "peregrine\\.(clusterSecret|nodeCertPath)" }}
-{{- $hasIdentity := or .Values.cluster.existingSecret (regexMatch $identityKeys (keys $config | join " ")) }}
-{{- if and .Values.auth.existingSecret (not $hasIdentity) }}
-  {{- /* The Secret may have the identity. "helm template" cannot read it, and another program may create it only later. */}}
-  {{- $secret := lookup "v1" "Secret" .Release.Namespace .Values.auth.existingSecret }}
-  {{- $hasIdentity = or (not $secret) (dig "data" "broker.conf" "" $secret | b64dec | regexMatch $identityKeys) }}
-{{- end }}
-{{- if and $needsIdentity (not $hasIdentity) }}
-  {{- fail "with ACL or enforced TLS the pods do not start unless they can verify each other; set cluster.existingSecret, as in docs/operate/lock-down-kubernetes.md" }}
+{{- if and (or $hasACL (eq $mode "enforcing")) (eq (include "peregrine.secretStage" .) "offered") }}
+  {{- fail "with ACL or enforced TLS the pods must verify each other, but the running pods have no cluster secret yet; first upgrade without that key under config, and wait until all pods are replaced" }}
 {{- end }}
 {{- end }}
 

@@ -102,3 +102,29 @@ loop for every second CPU of the whole node. It gets one for every second CPU th
   {{- min 256 (max 2 (div (int $cpus) 2)) }}
 {{- end }}
 {{- end }}
+
+{{/* This is empty if the values give the pods an identity. The Secret under auth may have one too, which only the pods can see. */}}
+{{- define "peregrine.generatesSecret" -}}
+{{- $identityKeys := "peregrine\\.(clusterSecret|previousClusterSecret|nodeCertPath)" }}
+{{- if not (or .Values.cluster.existingSecret (regexMatch $identityKeys (keys (.Values.config | default dict) | join " "))) }}true{{ end -}}
+{{- end }}
+
+{{/*
+How the pods use the generated secret: "demanded" or "offered". A pod that demands the secret does not accept a running pod without
+it, so a rolling update would stop at its first pod. The pods therefore only offer the secret until all of them have it, and the next
+upgrade demands it. Pods with ACL have always had an identity.
+*/}}
+{{- define "peregrine.secretStage" -}}
+{{- $stage := "demanded" }}
+{{- range $broker := include "peregrine.brokers" . | fromYamlArray }}
+  {{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace $broker.set }}
+    {{- $running := dig "spec" "template" "metadata" "annotations" "peregrine/cluster-secret" "" . }}
+    {{- $isRolledOut := eq (dig "status" "currentRevision" "" .) (dig "status" "updateRevision" "" .) }}
+    {{- $mayLackIt := or (not $running) (and (eq $running "offered") (not $isRolledOut)) }}
+    {{- if and $mayLackIt (not $.Values.auth.existingSecret) }}
+      {{- $stage = "offered" }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- if include "peregrine.generatesSecret" . }}{{ $stage }}{{ end -}}
+{{- end }}

@@ -1,5 +1,6 @@
 {{- include "peregrine.check" . }}
 {{- $name := include "peregrine.name" . }}
+{{- $secretStage := include "peregrine.secretStage" . }}
 {{- range $broker := include "peregrine.brokers" . | fromYamlArray }}
 {{- with $ }}
 ---
@@ -35,6 +36,9 @@ spec:
       annotations:
         checksum/config: {{ include "peregrine.configMap" (set (omit $ "broker") "broker" $broker) | sha256sum | quote }}
         kubectl.kubernetes.io/default-container: peregrine
+        {{- with $secretStage }}
+        peregrine/cluster-secret: {{ . }}
+        {{- end }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -65,7 +69,8 @@ spec:
       initContainers:
         # The passwords join the other keys in a file, because arguments are visible on the whole machine. The last line
         # with a key wins, so the Secret comes first. Otherwise a line in the Secret could turn ACL off, or undo a key under config.
-        # Unlike cat, awk ends the Secret's last line if it lacks a line break.
+        # Unlike cat, awk ends the Secret's last line if it lacks a line break. The generated cluster secret is added unless the
+        # file has an identity already.
         - name: configure
           {{- include "peregrine.container" . | nindent 10 }}
           command:
@@ -76,17 +81,29 @@ spec:
               {{- if .Values.auth.existingSecret }} /etc/peregrine/auth/broker.conf{{ end }}
               /etc/peregrine/pods/$(POD_NAME).conf
               > /etc/peregrine/merged/broker.conf
+              {{- with $secretStage }}
+              && { grep -Eq '^\s*peregrine\.(clusterSecret|nodeCertPath)' /etc/peregrine/merged/broker.conf
+              || awk '{ print "peregrine.{{ eq . "offered" | ternary "previousClusterSecret" "clusterSecret" }}=" $0 }'
+              /etc/peregrine/identity/cluster-secret >> /etc/peregrine/merged/broker.conf; }
+              {{- end }}
           volumeMounts:
             - {name: pods, mountPath: /etc/peregrine/pods}
             - {name: merged, mountPath: /etc/peregrine/merged}
             {{- if .Values.auth.existingSecret }}
             - {name: auth, mountPath: /etc/peregrine/auth}
             {{- end }}
+            {{- if $secretStage }}
+            - {name: identity, mountPath: /etc/peregrine/identity}
+            {{- end }}
       containers:
         - name: peregrine
           {{- include "peregrine.container" . | nindent 10 }}
             # Admin commands save their contexts here. A user id that the image does not know, as on OpenShift, would get the read-only /.
             - {name: HOME, value: /var/lib/peregrine}
+            {{- if and (eq $secretStage "demanded") (not (include "peregrine.hasACL" .)) }}
+            # Without users, only the identity of a node lets "peregrine controller" change anything.
+            - {name: PEREGRINE_AS_NODE, value: /etc/peregrine/merged/broker.conf}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -153,6 +170,11 @@ spec:
         - name: cluster
           secret:
             secretName: {{ . | quote }}
+        {{- end }}
+        {{- if $secretStage }}
+        - name: identity
+          secret:
+            secretName: {{ $name }}-identity
         {{- end }}
         {{- with .Values.tls.existingSecret }}
         - name: tls
