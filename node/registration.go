@@ -65,11 +65,15 @@ func (n *Node) newRegistration() *registration {
 		Cluster: n.cfg.BrokerClusterName, Broker: n.cfg.BrokerName, ID: n.cfg.BrokerId, Addr: n.addr,
 		HAAddr: net.JoinHostPort(n.cfg.BrokerIP2, strconv.Itoa(n.cfg.HAPort())), Elected: n.cfg.EnableControllerMode,
 	}}
+	ownHosts := []string{"127.0.0.1"}
+	if gateways := readContainerNetwork().gateways; config.InImage() && len(gateways) > 0 {
+		ownHosts = append(ownHosts, gateways[0].String()) // there a container finds the published ports
+	}
 	id := &r.identity
 	r.Registrar = registrar.New(registrar.Options{
 		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Logger: n.logger, Security: n.security.ForNodes(),
 		Topics:    func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Load().Topics() },
-		IsServing: r.isServing,
+		IsServing: r.isServing, OwnHosts: ownHosts,
 	})
 	return r
 }

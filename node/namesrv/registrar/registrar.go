@@ -61,6 +61,10 @@ type Options struct {
 	// IsServing, if set, reports whether Topics is up to date because the broker serves as a
 	// master. peregrine's name servers then drop the routes of the topics that it lacks.
 	IsServing func() bool
+	// OwnHosts are private ways to this machine. On a cloud machine, namesrvAddr often has the
+	// machine's own public address, as Addr does. That connection leaves the machine and returns, so
+	// the name server sees a public peer and refuses it. The registrar then tries OwnHosts in turn.
+	OwnHosts []string
 	// LookupHost defaults to the system's resolver.
 	LookupHost func(ctx context.Context, host string) ([]string, error)
 	Security   client.Security

@@ -280,3 +280,32 @@ func TestAFormerMasterStaysListedUntilItsSuccessorIs(t *testing.T) {
 	master.Store(new("10.0.0.2:10911"))
 	testutil.Eventually(t, "a registration as a slave", func() bool { return id.Load() == 2 && !b.ListedAsMaster() })
 }
+
+func TestRefusedBrokerTriesTheOtherWaysToItsOwnMachine(t *testing.T) {
+	for advertised, wantsDetour := range map[string]bool{"127.0.0.2:10911": true, "10.0.0.1:10911": false} {
+		ns := startRecorder(t)
+		_, port, _ := net.SplitHostPort(ns.addr)
+		outside, err := net.Listen("tcp", "127.0.0.2:"+port)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { outside.Close() })
+		var refused atomic.Int32
+		refuse := func(*client.Client, *wire.Command) wire.Reply {
+			refused.Add(1)
+			return wire.Reply{Code: wire.ResponseNoPermission}
+		}
+		go func() {
+			for conn, err := outside.Accept(); err == nil; conn, err = outside.Accept() {
+				defer client.New(client.NewConn(conn, wire.EncodingJSON), client.Options{Handler: refuse}).Close()
+			}
+		}()
+
+		b := newBroker(t)
+		b.addr = advertised
+		b.opts.OwnHosts = []string{"127.0.0.3", "127.0.0.1"} // nothing listens at the first
+		b.Configure(Settings{Addrs: []string{outside.Addr().String()}, Period: time.Hour, Timeout: time.Minute})
+		testutil.Eventually(t, "a registration, or three rejections", func() bool { return ns.Count("[A B]") > 0 || refused.Load() >= 3 })
+		testutil.Equal(t, "whether the broker at "+advertised+" has registered", ns.Count("[A B]") > 0, wantsDetour)
+	}
+}

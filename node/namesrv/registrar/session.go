@@ -61,8 +61,8 @@ type session struct {
 	fullDue time.Time        // zero while disconnected
 	version wire.DataVersion // of the last registration on this connection
 	failing bool             // the current outage has been logged
-	// viaLoopback makes the next connection go to this machine's loopback address; see fail.
-	viaLoopback bool
+	// detour is 0 for a connection to addr, and otherwise a place in Options.OwnHosts, from 1.
+	detour int
 }
 
 // wakeLocked starts the next attempt, and appends it to attempts if the name server is responsive.
@@ -128,8 +128,8 @@ func (s *session) attempt(ctx context.Context) (err error) {
 	s.id = settings.ID
 	if first {
 		addr := s.addr
-		if _, port, _ := net.SplitHostPort(addr); s.viaLoopback {
-			addr = net.JoinHostPort("127.0.0.1", port)
+		if _, port, _ := net.SplitHostPort(addr); s.detour > 0 {
+			addr = net.JoinHostPort(r.opts.OwnHosts[s.detour-1], port)
 		}
 		dialing, cancel := context.WithTimeout(ctx, dialTimeout)
 		conn, err := r.opts.Security.Dial(dialing, addr, wire.EncodingJSON)
@@ -285,11 +285,10 @@ func (s *session) registerPage(
 func (s *session) fail(err error) {
 	rejection, ok := errors.AsType[*client.ResponseError](err)
 	isRefused := ok && rejection.Code == wire.ResponseNoPermission
-	// On a cloud machine, namesrvAddr often has the machine's own public address, which no
-	// interface has. The name server then sees a public peer and refuses it, so try loopback next.
 	host, _, _ := net.SplitHostPort(s.addr)
-	ownHost, _, _ := net.SplitHostPort(s.listed)
-	s.viaLoopback = isRefused && host == ownHost && !s.viaLoopback
+	if advertised, _, _ := net.SplitHostPort(s.listed); s.detour > 0 || (isRefused && host == advertised) {
+		s.detour = (s.detour + 1) % (len(s.r.opts.OwnHosts) + 1)
+	}
 	s.r.mu.Lock()
 	keep := s.asMaster && isRefused
 	s.asMaster = keep
