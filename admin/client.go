@@ -71,12 +71,14 @@ type Client struct {
 	// indexLags is set once a query has timed out waiting for a broker's index. Later queries then
 	// do not wait.
 	indexLags atomic.Bool
+	// hasHidden is set once a broker has left out what the user may not see.
+	hasHidden atomic.Bool
 	pool      *client.Pool
 	lookups   *client.Pool    // for the name servers, only in a Session
 	budget    *responseBudget // nil without a limit; only a Session has one
 
-	maySeeGroup  func(string) bool // see SessionOptions
-	removesRoute bool              // see Session.RemoveTopic
+	isTenant     bool // see SessionOptions
+	removesRoute bool // see Session.RemoveTopic
 
 	dialer             *dialer
 	asked              nameServerHistory
@@ -263,6 +265,9 @@ func (c *Client) Call(ctx context.Context, b Server, code wire.RequestCode, head
 	response, err := c.do(ctx, b, client.Request{Code: code, Header: header, Body: body}, 0)
 	if err == nil && wire.ResponseCode(response.Code) != wire.ResponseSuccess {
 		return nil, rejectionOf(b, response)
+	}
+	if err == nil && string(response.Remark) == wire.RemarkHidden && !c.hasHidden.Swap(true) {
+		c.note("warning: %s", wire.RemarkHidden)
 	}
 	return response, err
 }

@@ -55,9 +55,6 @@ func (c *Client) History(ctx context.Context, m MessagePlace) ([]Event, error) {
 		return nil, err
 	}
 	groups = slices.DeleteFunc(groups, IsSystemGroup)
-	if c.maySeeGroup != nil {
-		groups = slices.DeleteFunc(groups, func(name string) bool { return !c.maySeeGroup(name) })
-	}
 	slices.Sort(groups)
 	if len(groups) > historyGroupsMax {
 		c.note("only the first %d of %d groups are shown", historyGroupsMax, len(groups))
@@ -216,9 +213,9 @@ func (h *historian) addScheduled(ctx context.Context, groups []string) error {
 
 func (h *historian) isNormalUser(ctx context.Context) bool {
 	name := h.options.Security.Credentials.AccessKey
-	if name == "" || h.maySeeGroup != nil {
-		// maySeeGroup is set for a user without Get on the cluster. Such a user is a normal user,
-		// and is not allowed to look up its own type.
+	if name == "" || h.isTenant {
+		// A user without Get on the cluster is a normal user, and is not allowed to look up its own
+		// type.
 		return name != ""
 	}
 	var user wire.UserInfo

@@ -104,7 +104,9 @@ func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o 
 	}
 	topics = slices.Compact(slices.Sorted(slices.Values(topics)))
 	isForAll := len(topics) == 0
-	if isForAll {
+	if isForAll && c.hasHidden.Load() {
+		return nil, fmt.Errorf("group %s also has topics that this user may not see; name the topics to reset", group)
+	} else if isForAll {
 		topics = topicsIn(rows)
 	}
 	if len(topics) == 0 && !o.OnlyRetries {
@@ -170,7 +172,7 @@ func (p *SeekPlan) planRetries(ctx context.Context, rows []QueueLag, topics []st
 		// Push consumers have one retry topic for all their topics. Skip it only if the seek covers
 		// all those topics, or names the retry topic itself.
 		hasOtherTopics := slices.ContainsFunc(topicsIn(rows), func(topic string) bool { return !slices.Contains(topics, topic) })
-		if !hasOtherTopics || slices.Contains(topics, pullTopic) {
+		if (!hasOtherTopics && !p.client.hasHidden.Load()) || slices.Contains(topics, pullTopic) {
 			p.skips = append(p.skips, pullTopic)
 			skipped += pulled
 		}

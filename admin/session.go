@@ -34,9 +34,7 @@ type SessionOptions struct {
 	NameServers []string
 	Credentials wire.Credentials // the user's; they sign every request to a broker
 	Timeout     time.Duration    // of each dial and request
-	// MaySeeGroup, unless it is nil, selects the groups that a history names. It is for a user
-	// without Get on the cluster.
-	MaySeeGroup func(name string) bool
+	IsTenant    bool             // the user lacks Get on the cluster
 	// DialBroker must return a connection that has no rights but the user's. A connection from
 	// DialNamesrv may have the rights of this node. So the Session sends on it only the route
 	// queries that are open to everyone, with the one exception of RemoveTopic. Both functions open
@@ -58,7 +56,7 @@ type Session struct {
 func NewSession(o SessionOptions) *Session {
 	c := &Client{options: Options{Cluster: o.Cluster, Broker: o.Broker, Timeout: o.Timeout}}
 	c.budget = new(responseBudget)
-	c.maySeeGroup = o.MaySeeGroup
+	c.isTenant = o.IsTenant
 	c.options.Security.Credentials = o.Credentials
 	c.dialer = newDialer(nil, o.Timeout)
 	c.dialer.hasConnected = true // a node's link to its own cluster is not the slow part

@@ -75,6 +75,9 @@ func (c *Client) checkDrained(ctx context.Context, b Server, config *wire.TopicC
 	if err == nil && kind == "LITE" {
 		err = c.addLiteGroups(ctx, b, topic, lags)
 	}
+	if c.hasHidden.Load() {
+		return fmt.Errorf(problem+"this user cannot check whether all its groups have finished; that needs Get on those groups", topic)
+	}
 	for group, lag := range lags {
 		if lag > 0 {
 			return fmt.Errorf(problem+"group %s has yet to consume %s on %s; try again when it has",

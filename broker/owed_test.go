@@ -315,7 +315,7 @@ func TestFullDiskRejectsSendsAndNamesTheGroup(t *testing.T) {
 				t.Errorf("health gets %q, want it to begin with %q", info["peregrineHold"], want)
 			}
 			testutil.Equal(t, "urgency", info["peregrineHoldIsUrgent"], "true")
-			report, _ := b.Monitor().Diagnose("g")
+			report, _ := b.Monitor().Diagnose("g", nil)
 			if !slices.ContainsFunc(report.Findings, func(f diagnosis.Finding) bool { return f.Cause == diagnosis.HoldsLog }) {
 				t.Errorf("group why finds %+v, want %s", report.Findings, diagnosis.HoldsLog)
 			}

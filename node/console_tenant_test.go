@@ -174,3 +174,93 @@ func TestATeamRepairsItsOwnGroupWithoutTheCluster(t *testing.T) {
 	a.change("send", `{"topic":"red-topic","body":"m","confirmed":true}`, http.StatusOK, "", red...)
 	a.change("update-group", `{"group":"blue-group","paused":true,"confirmed":true}`, http.StatusForbidden, "no permission", red...)
 }
+
+// The group of red also consumes the topic of blue, by pull and by POP, and its members disagree.
+func TestAGroupDoesNotRevealATopicThatTheUserMayNotSee(t *testing.T) {
+	t.Parallel()
+	a, b := startTeams(t)
+	popRetries := wire.PopRetryTopic("red-group", "blue-topic", 1)
+	for _, s := range []*testServer{a, b} {
+		s.allow("red", "Group:red-*", `"All"`)
+		s.allow("red", "Group:red-group", `"All"`)
+		s.allow("red", "Topic:red-topic", `"All"`)
+		s.createTopics(popRetries)
+		s.commit("red-group", popRetries, 0, 0)
+		s.commit("red-group", "blue-topic", 0, 0)
+		s.do(s.conn, pullRequest("red-group", "blue-topic", 0, 0, 1))
+		s.do(s.dialAs("root"), client.Request{Code: wire.RequestHeartBeat, Body: wire.EncodeBody(wire.HeartbeatData{ClientID: "second",
+			ConsumerDataSet: []wire.ConsumerData{{GroupName: "red-group", ConsumeType: wire.ConsumePassively,
+				MessageModel: wire.ModelClustering, SubscriptionDataSet: []wire.SubscriptionData{
+					{Topic: "red-topic", SubString: "paid", SubVersion: 1}, {Topic: "blue-topic", SubString: "blue-tag"}}}}})})
+	}
+	expectNoBlue := func(what, text string) {
+		t.Helper()
+		if strings.Contains(text, "blue") {
+			t.Errorf("%s shows the other team: %s", what, text)
+		}
+	}
+
+	a.awaitAs("root", "groups?q=red", `"lag":8,`)
+	for resource, want := range map[string]string{
+		"groups":                      `"lag":4,"inFlight":0,`,
+		"groups?q=red":                `"messagesOut":0}`,
+		"subscriptions":               `"total":1,`,
+		"offsets?group=red-group":     `"total":2,`,
+		"connections?group=red-group": `"subscription":"red-topic:paid"`,
+		"diagnosis?group=red-group":   "topics that this user may not see",
+
+		"history?topic=red-topic&storedOn=broker-b&queue=0&queueOffset=0&id=ID0": "are left out",
+	} {
+		a.awaitAs("red", resource, want)
+		_, body := a.get("/api/"+resource, loggedIn("red")...)
+		expectNoBlue(resource, body)
+	}
+
+	password := filepath.Join(t.TempDir(), "password")
+	a.check(os.WriteFile(password, []byte("hunter2"), 0o600))
+	asRed := " --access-key red --secret-key-file " + password
+	for line, want := range map[string]string{
+		"group lag red-group":           "total lag: 4",
+		"group members red-group":       "red-topic=paid",
+		"group why red-group":           "a lag of 4",
+		"topic describe red-topic":      "red-group",
+		"message history red-topic ID0": "red-group",
+	} {
+		out := a.run(line + asRed)
+		testutil.Contains(t, line, out, want)
+		testutil.Contains(t, line, out, "warning: "+wire.RemarkHidden)
+		expectNoBlue(line, out)
+	}
+	for line, want := range map[string]string{
+		"group stack red-group second":        "needs Get on all topics",
+		"group seek red-group --to end --yes": "name the topics",
+	} {
+		_, err := a.command(line + asRed)
+		testutil.Contains(t, line, fmt.Sprint(err), want)
+	}
+	byConsumer := client.Request{Code: wire.RequestQueryTopicsByConsumer, Header: wire.GroupRequestHeader{Group: "red-group"}}
+	testutil.Contains(t, "the group's topics", string(a.do(a.dialAs("red"), byConsumer).Body), `["red-topic"]`)
+
+	// The retry topic for pulls also has the retries of the hidden topic, so the seek must keep it.
+	a.sendBack("red-group", a.send("blue-topic", 0, "fails"), 10)
+	testutil.Contains(t, "the seek", a.run("group seek red-group red-topic --to end --yes"+asRed), "keeps 1 retry")
+}
+
+// The check for unconsumed messages must not pass just because a group is hidden.
+func TestAnOrderedTopicIsNotResizedBehindAHiddenGroup(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, withUsers...)
+	s.conn = s.dialAs("root")
+	s.addTeam("red")
+	s.allow("red", "Topic:fifo", `"All"`)
+	s.call(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: "fifo", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6,
+		Attributes: new("+message.type=FIFO")}, "")
+	s.send("fifo", 0, "m", "__SHARDINGKEY", "k")
+	s.createGroup("blue-group")
+	s.commit("blue-group", "fifo", 0, 0)
+	s.commit("red-group", "fifo", 0, 1)
+	s.awaitAs("red", "messages?topic=fifo", `"text":"m"`)
+	s.change("update-topic", `{"topic":"fifo","perm":"r","confirmed":true}`, http.StatusOK, "", loggedIn("red")...)
+	s.change("update-topic", `{"topic":"fifo","queues":"2"}`, http.StatusUnprocessableEntity, "needs Get on those groups",
+		loggedIn("red")...)
+}

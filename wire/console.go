@@ -56,3 +56,7 @@ func (l *PendingList) Add(count int, topic, id, group []byte, time int64) bool {
 	l.Messages = append(l.Messages, PendingMessage{Topic: clip(topic), ID: clip(id), Time: time, ProducerGroup: clip(group)})
 	return true
 }
+
+// RemarkHidden is the remark of a successful response that leaves out what its user may not see.
+// Apache RocketMQ never sends it.
+const RemarkHidden = "the topics and groups on which this user lacks the permission Get are left out"

@@ -24,19 +24,24 @@ import (
 // deliveries that a diagnosis needs.
 func (m *Monitor) IsMaster() bool { return m.o.IsMaster() }
 
-// Diagnose returns why a group does not keep up on this broker, which must be the master.
-func (m *Monitor) Diagnose(group string) (_ diagnosis.Report, exists bool) {
-	list := m.observe(func(name string) bool { return name == group })
+// Hides reports whether a user must not be told how a group consumes a topic, or about the group at
+// all if topic is empty.
+type Hides func(group, topic string) bool
+
+// Diagnose returns why a group does not keep up on this broker, which must be the master. hides may
+// be nil.
+func (m *Monitor) Diagnose(group string, hides Hides) (_ diagnosis.Report, exists bool) {
+	list := m.observe(func(name, topic string) bool { return name != group || (hides != nil && hides(name, topic)) })
 	if len(list) == 0 {
 		return diagnosis.Report{}, false
 	}
 	return m.examine(list[0], true), true
 }
 
-// DiagnoseAll is Diagnose for the groups that match, sorted by name. It does not read the ids of
-// the messages that the findings name. match may be nil.
-func (m *Monitor) DiagnoseAll(match func(group string) bool) []diagnosis.Report {
-	list := m.observe(match)
+// DiagnoseAll is Diagnose for the groups that are not hidden, sorted by name. It does not read the
+// ids of the messages that the findings name.
+func (m *Monitor) DiagnoseAll(hides Hides) []diagnosis.Report {
+	list := m.observe(hides)
 	reports := make([]diagnosis.Report, len(list))
 	for i, g := range list {
 		reports[i] = m.examine(g, false)
@@ -65,17 +70,26 @@ type observed struct {
 	members  []clients.Member       // one for each client id
 	ids      map[clients.ConnID]string
 	progress []Progress
+
+	hides     Hides // may be nil
+	hasHidden bool  // a topic has been left out
 }
 
-// observe returns the groups that match, sorted by name. match may be nil.
-func (m *Monitor) observe(match func(group string) bool) (list []*observed) {
+func (g *observed) hidesTopic(topic string) bool {
+	isHidden := g.hides != nil && g.hides(g.Name(), topic)
+	g.hasHidden = g.hasHidden || isHidden
+	return isHidden
+}
+
+// observe returns the groups that are not hidden, sorted by name. hides may be nil.
+func (m *Monitor) observe(hides Hides) (list []*observed) {
 	all, _, _ := m.o.Groups.Snapshot()
 	byName := map[string]*observed{}
 	for _, ref := range all {
-		if match != nil && !match(ref.Name()) {
+		if hides != nil && hides(ref.Name(), "") {
 			continue
 		}
-		g := &observed{Group: ref, online: m.o.Clients.LookupGroup(ref.NameBytes())}
+		g := &observed{Group: ref, online: m.o.Clients.LookupGroup(ref.NameBytes()), hides: hides}
 		if g.online != nil {
 			g.members, g.ids = m.o.Clients.Members(ref.Name())
 		}
@@ -91,7 +105,7 @@ func (m *Monitor) observe(match func(group string) bool) (list []*observed) {
 	if len(byName) == 0 {
 		return list
 	}
-	progress, _ := m.Progress(func(s Subscription) bool { return byName[s.Group] != nil })
+	progress, _ := m.Progress(func(s Subscription) bool { return byName[s.Group] != nil && !byName[s.Group].hidesTopic(s.Topic) })
 	for _, p := range progress {
 		g := byName[p.Group]
 		g.progress = append(g.progress, p)
@@ -160,11 +174,13 @@ func (m *Monitor) examine(g *observed, readsIDs bool) diagnosis.Report {
 	for i := range g.progress {
 		d.checkTopic(&g.progress[i], isAtWork)
 	}
-	if isAtWork {
+	if isAtWork && !d.hasHidden { // these checks add up all topics
 		d.checkRetries()
 		d.checkSurplus()
 	}
 	switch {
+	case d.hasHidden:
+		d.doubt("the group also has topics that this user may not see")
 	case d.isBroadcasting():
 		d.doubt("the members broadcast, so only they know what they have finished")
 	case len(g.members) > 0 && !d.report.Unsampled && !hasSettled:
@@ -204,7 +220,7 @@ func (d *examination) add(f diagnosis.Finding) {
 			same++
 		}
 	}
-	if same < findingsPerCauseMax {
+	if same < findingsPerCauseMax && !d.hidesTopic(f.Topic) {
 		f.Broker = d.broker
 		d.report.Findings = append(d.report.Findings, f)
 	}
@@ -317,6 +333,7 @@ func (d *examination) checkSubscriptions() bool {
 	// difference.
 	seen := map[string]bool{"": true}
 	for _, member := range d.members {
+		member.Declared = WithoutTopics(member.Declared, d.hidesTopic)
 		s := diagnosis.Subscription{Member: member.ID, Subscription: member.Declared}
 		if !seen[member.Declared] {
 			seen[member.Declared] = true

@@ -1,6 +1,9 @@
 package monitor
 
 import (
+	"slices"
+	"strings"
+
 	"peregrine/broker/tables/groups"
 	"peregrine/store/light"
 )
@@ -31,4 +34,11 @@ func (m *Monitor) Declared(group string) map[string]string {
 		declared[member.ID] = member.Declared
 	}
 	return declared
+}
+
+// WithoutTopics removes the hidden topics, with their filters, from what a member has declared.
+func WithoutTopics(declared string, hides func(topic string) bool) string {
+	return strings.Join(slices.DeleteFunc(strings.Split(declared, "; "), func(part string) bool {
+		return part != "no topic" && hides(strings.Split(part, ":")[0])
+	}), "; ")
 }

@@ -106,7 +106,8 @@ func (g *observed) topicNames() (names []string) {
 		names = append(names, p.Topic)
 	}
 	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return strings.HasPrefix(name, wire.RetryPrefix) })
+	names = slices.DeleteFunc(slices.Compact(names), g.hidesTopic)
+	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, wire.RetryPrefix) })
 }
 
 // checkTraffic adds to the report how many messages of each topic have arrived, were delivered and

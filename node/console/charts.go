@@ -17,7 +17,7 @@ var trendView = view[series]{"trend", func(l *local) part[series] {
 		case topic != "" && s.Topic != topic:
 			return false
 		case s.Group != "":
-			return l.rights.group(s.Group)
+			return !l.rights.hides(s.Group, s.Topic)
 		}
 		return l.rights.topic(s.Topic) && (topic != "" || !isInternal)
 	})

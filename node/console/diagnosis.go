@@ -60,7 +60,7 @@ var diagnosisView = view[report]{"diagnosis", func(l *local) (p part[report]) {
 		p.Problem = "no diagnosis, because this replica is a slave and only a master diagnoses groups"
 		return p
 	}
-	if r, exists := l.view.Diagnose(group); exists {
+	if r, exists := l.view.Diagnose(group, l.rights.hides); exists {
 		p.Items = []report{reportOf(r)}
 	}
 	return p

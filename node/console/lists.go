@@ -209,7 +209,7 @@ var groupsView = view[group]{"groups", func(l *local) (p part[group]) {
 	}
 	progress, leftOut := l.view.Progress(func(s monitor.Subscription) bool {
 		_, listed := at[s.Group]
-		return listed
+		return listed && !l.rights.hides(s.Group, s.Topic)
 	})
 	p.LeftOut = leftOut
 	l.view.AddAges(progress)
@@ -221,7 +221,7 @@ var groupsView = view[group]{"groups", func(l *local) (p part[group]) {
 		}
 	}
 	for _, t := range l.view.Traffic() {
-		if i, listed := at[t.Group]; listed {
+		if i, listed := at[t.Group]; listed && !l.rights.hides(t.Group, t.Topic) {
 			p.Items[i].MessagesOut += t.Messages
 		}
 	}
@@ -234,9 +234,9 @@ func (l *local) addProblems(items []group, at map[string]int) {
 	if !l.view.IsMaster() {
 		return
 	}
-	reports := l.view.DiagnoseAll(func(name string) bool {
-		_, listed := at[name]
-		return listed
+	reports := l.view.DiagnoseAll(func(group, topic string) bool {
+		_, listed := at[group]
+		return !listed || l.rights.hides(group, topic)
 	})
 	for _, r := range reports {
 		for _, f := range r.Findings {
@@ -306,7 +306,7 @@ type subscription struct {
 // selects applies the parameters group and topic, and the rights of the user.
 func (l *local) selects(s monitor.Subscription) bool {
 	isNamed := cmp.Or(l.query.Get("group"), s.Group) == s.Group && cmp.Or(l.query.Get("topic"), s.Topic) == s.Topic
-	return isNamed && l.rights.group(s.Group)
+	return isNamed && !l.rights.hides(s.Group, s.Topic)
 }
 
 var subscriptionsView = view[subscription]{"subscriptions", func(l *local) part[subscription] {
@@ -407,9 +407,10 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 		}
 		address, group := client.Remote.String(), l.query.Get("group")
 		member := group == "" || slices.Contains(client.Consumers, group)
+		subscription := monitor.WithoutTopics(declared[client.ID], func(topic string) bool { return !l.rights.topic(topic) })
 		if member && (l.matches(client.ID, address) || l.matches(client.Consumers...)) {
 			p.Items = append(p.Items, connection{l.name, client.ID, address, client.Protocol(), client.Language.String(), client.Release(),
-				message.SteadyNow() - client.LastSeen, first(client.Producers), first(client.Consumers), declared[client.ID]})
+				message.SteadyNow() - client.LastSeen, first(client.Producers), first(client.Consumers), subscription})
 		}
 	}
 	return p

@@ -56,13 +56,9 @@ func (r *Request) open(b *broker.Broker, timeout time.Duration) (err error) {
 	source := netip.AddrPortFrom(peer.Addr().Unmap().WithZone(""), peer.Port())
 	r.user = credentials.AccessKey
 	r.self = admin.Node{Broker: cfg.BrokerName, ID: -1, Addr: gateway.Addr()}
-	var maySeeGroup func(string) bool
-	if !r.rights.cluster {
-		maySeeGroup = r.rights.group
-	}
 	r.session = admin.NewSession(admin.SessionOptions{
 		Cluster: cfg.BrokerClusterName, Broker: r.query.Get("broker"), NameServers: r.console.o.NameServers(),
-		Credentials: credentials, Timeout: timeout, MaySeeGroup: maySeeGroup,
+		Credentials: credentials, Timeout: timeout, IsTenant: !r.rights.cluster,
 		DialBroker: func(ctx context.Context, network sysio.Network, addr string) (net.Conn, error) {
 			if err := r.Context().Err(); err != nil && r.Method != http.MethodPost {
 				return nil, err // the browser has left, or the time is up

@@ -40,6 +40,9 @@ func authenticate(users *acl.Table, r *http.Request) (rights, error) {
 func (r rights) topic(name string) bool { return r.cluster || r.call.MayGet([]byte(name)) }
 func (r rights) group(name string) bool { return r.cluster || r.call.MayGetGroup([]byte(name)) }
 
+// hides is a monitor.Hides.
+func (r rights) hides(group, topic string) bool { return !r.cluster && !r.call.MaySee(group, topic) }
+
 // requireOwn fails if the parameter topic or group names one that the user may not see. The answer
 // is the same whether or not that exists.
 func (r *Request) requireOwn() error {

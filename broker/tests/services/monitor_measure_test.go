@@ -50,7 +50,7 @@ func TestMeasureDiagnosis(t *testing.T) {
 	}
 	took := time.Since(sampled)
 	one := time.Now()
-	b.Monitor().Diagnose("G7")
+	b.Monitor().Diagnose("G7", nil)
 	t.Logf("a sample takes %v, the diagnosis of all groups %v, and that of one %v", sampled.Sub(began), took, time.Since(one))
 	if found != groups || took > time.Second {
 		t.Errorf("%d findings in %v", found, took)

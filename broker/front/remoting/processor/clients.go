@@ -2,6 +2,7 @@ package processor
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"peregrine/broker/filter"
@@ -201,7 +202,7 @@ func connectionsOf(list []clients.Client) []connection {
 }
 
 // consumerConnections serves GET_CONSUMER_CONNECTION_LIST (203).
-func (s *service) consumerConnections(_ *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
+func (s *service) consumerConnections(r *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
 	group, members := s.Clients.LookupGroup([]byte(h.ConsumerGroup)), s.Clients.Consumers(h.ConsumerGroup)
 	if group == nil || len(members) == 0 {
 		return failure(wire.ResponseConsumerNotOnline, "the consumer group["+names.Quote(h.ConsumerGroup)+"] not online")
@@ -211,6 +212,7 @@ func (s *service) consumerConnections(_ *Request, h wire.ConsumerGroupRequestHea
 	for topic, subscription := range group.Subscriptions() {
 		table[topic] = subscription.SubscriptionData
 	}
+	maps.DeleteFunc(table, func(topic string, _ wire.SubscriptionData) bool { return r.hides(h.ConsumerGroup, topic) })
 	otherModels := map[string]string{}
 	registered, _ := s.Clients.Members(h.ConsumerGroup)
 	groupBroadcasts := settings.MessageModel == wire.ModelBroadcasting
@@ -270,8 +272,8 @@ func (s *service) allProducers(*Request) wire.Reply {
 }
 
 // topicsByConsumer serves QUERY_TOPICS_BY_CONSUMER (343). A parent stands for its lite topics.
-func (s *service) topicsByConsumer(_ *Request, h wire.GroupRequestHeader) wire.Reply {
-	list := s.Offsets.TopicsOf(h.Group)
+func (s *service) topicsByConsumer(r *Request, h wire.GroupRequestHeader) wire.Reply {
+	list := slices.DeleteFunc(s.Offsets.TopicsOf(h.Group), func(topic string) bool { return r.hides(h.Group, topic) })
 	for i, name := range list {
 		if message.IsLiteQueue(name) {
 			list[i], _ = message.SplitLiteQueue(name)
@@ -302,8 +304,9 @@ func (s *service) subscriptionByConsumer(_ *Request, h wire.TopicGroupRequestHea
 
 // topicConsumeByWho serves QUERY_TOPIC_CONSUME_BY_WHO (300). It lists the groups that subscribe to
 // the topic or have offsets for it.
-func (s *service) topicConsumeByWho(_ *Request, h wire.TopicRequestHeader) wire.Reply {
+func (s *service) topicConsumeByWho(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	all := slices.Concat(s.Clients.GroupsOf(h.Topic), s.Offsets.GroupsOf(h.Topic))
+	all = slices.DeleteFunc(all, func(group string) bool { return r.hides(group, "") })
 	slices.Sort(all)
 	return success(nil, wire.EncodeBody(struct {
 		GroupList []string `json:"groupList"`

@@ -42,7 +42,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 	}
 	seen := make(map[string]bool)
 	for name := range list {
-		if seen[name] || s.Topics.Find(name) == nil {
+		if seen[name] || s.Topics.Find(name) == nil || r.hides(h.ConsumerGroup, name) {
 			continue
 		}
 		seen[name] = true

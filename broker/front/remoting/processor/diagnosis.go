@@ -6,8 +6,8 @@ import (
 )
 
 // diagnoseGroup serves DIAGNOSE_GROUP.
-func (s *service) diagnoseGroup(_ *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
-	report, exists := s.Monitor.Diagnose(h.ConsumerGroup)
+func (s *service) diagnoseGroup(r *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
+	report, exists := s.Monitor.Diagnose(h.ConsumerGroup, r.hides)
 	if !exists {
 		return failure(wire.ResponseSubscriptionGroupNotExist, "subscription group ["+names.Quote(h.ConsumerGroup)+"] does not exist")
 	}

@@ -130,7 +130,7 @@ func (s *service) brokerLiteInfo(*Request) wire.Reply {
 }
 
 // parentTopicInfo serves GET_PARENT_TOPIC_INFO (200075).
-func (s *service) parentTopicInfo(_ *Request, h wire.TopicRequestHeader) wire.Reply {
+func (s *service) parentTopicInfo(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	topic, rejection := s.liteTopic(h.Topic)
 	if rejection != nil {
 		return rejection.Reply()
@@ -138,7 +138,7 @@ func (s *service) parentTopicInfo(_ *Request, h wire.TopicRequestHeader) wire.Re
 	var bound []string
 	subscribers, _, _ := s.Groups.Snapshot()
 	for _, group := range subscribers {
-		if group.LiteParent() == h.Topic {
+		if group.LiteParent() == h.Topic && !r.hides(group.Name(), "") {
 			bound = append(bound, group.Name())
 		}
 	}
@@ -151,7 +151,7 @@ func (s *service) parentTopicInfo(_ *Request, h wire.TopicRequestHeader) wire.Re
 }
 
 // liteTopicInfo serves GET_LITE_TOPIC_INFO (200076).
-func (s *service) liteTopicInfo(_ *Request, h wire.GetLiteTopicInfoRequestHeader) wire.Reply {
+func (s *service) liteTopicInfo(r *Request, h wire.GetLiteTopicInfoRequestHeader) wire.Reply {
 	if _, rejection := s.liteTopic(h.ParentTopic); rejection != nil {
 		return rejection.Reply()
 	}
@@ -162,6 +162,7 @@ func (s *service) liteTopicInfo(_ *Request, h wire.GetLiteTopicInfoRequestHeader
 	// topics.
 	info := wire.LiteTopicInfo{LiteTopic: h.LiteTopic, ParentTopic: h.ParentTopic, ShardingToBroker: true,
 		Subscriber: s.Lite.Subscribers(h.ParentTopic, h.LiteTopic, liteListMax)}
+	info.Subscriber = slices.DeleteFunc(info.Subscriber, func(c wire.ClientGroup) bool { return r.hides(c.Group, "") })
 	if q := s.Lite.Queue(h.ParentTopic, h.LiteTopic); q != nil {
 		info.TopicOffset = wire.TopicOffset{MinOffset: int64(q.Min()), MaxOffset: int64(q.Max()),
 			LastUpdateTimestamp: max(s.Lite.StoreTime(h.ParentTopic, h.LiteTopic, q.Max()-1), 0)}

@@ -161,6 +161,16 @@ type Request struct {
 	Fetched <-chan struct{}
 	// Delay is set by a processor whose client is over its quota, and is to be slowed for so long.
 	Delay time.Duration
+
+	hasHidden bool // see hides
+}
+
+// hides reports whether a response must leave out how a group consumes a topic. If so, the response
+// gets a remark, so that a tool does not take it for complete.
+func (r *Request) hides(group, topic string) bool {
+	isHidden := !r.Access.MaySee(group, topic)
+	r.hasHidden = r.hasHidden || isHidden
+	return isHidden
 }
 
 // awaits reports whether err is a *store.PendingError, and if so sets Fetched.
@@ -236,7 +246,11 @@ func (s *service) serve(row *wire.SupportedCode, process Processor, r *Request) 
 	case wire.ReturnedMessages:
 		return s.chargeReturnedMessages(process, r)
 	}
-	return process(r)
+	reply := process(r)
+	if r.hasHidden && reply.Code == wire.ResponseSuccess {
+		reply.Remark = wire.RemarkHidden
+	}
+	return reply
 }
 
 // functions has an entry for each row of the broker that runs on a worker.

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -26,8 +27,14 @@ const (
 // statusClientsMax bounds the clients that consumerStatus calls.
 const statusClientsMax = 1024
 
-// runningInfo serves GET_CONSUMER_RUNNING_INFO (307). It forwards the consumer's report unchanged.
+// runningInfo serves GET_CONSUMER_RUNNING_INFO (307). It forwards the consumer's report unchanged,
+// and that report covers all topics of the group.
 func (s *service) runningInfo(r *Request, h wire.GetConsumerRunningInfoRequestHeader) wire.Reply {
+	hides := func(topic string) bool { return r.hides(h.ConsumerGroup, topic) }
+	group := s.Clients.LookupGroup([]byte(h.ConsumerGroup))
+	if group != nil && slices.ContainsFunc(slices.Collect(maps.Keys(group.Subscriptions())), hides) {
+		return failure(wire.ResponseNoPermission, "no permission to see a member's report; that needs Get on all topics of the group")
+	}
 	return s.callConsumer(r, wire.RequestGetConsumerRunningInfo, h.ConsumerGroup, h.ClientID, h, nil)
 }
 
