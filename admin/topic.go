@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -284,6 +285,37 @@ func (u *TopicUpdate) Apply(ctx context.Context) error {
 	return u.client.Change(u.Brokers, func(b Server) error {
 		return u.client.perform(ctx, b, wire.RequestUpdateAndCreateTopic, u.requests[b], nil)
 	})
+}
+
+// DescribeContents says what a deletion of topics from the brokers would destroy, as in
+// "7 messages, 50 timer messages".
+func (c *Client) DescribeContents(ctx context.Context, brokers []Server, topics ...string) (string, error) {
+	listed, unlisted := int64(0), map[string]int64{}
+	doubt := ""
+	for _, b := range brokers {
+		for _, topic := range topics {
+			var stats wire.TopicStatsTable
+			err := c.Get(ctx, b, wire.RequestGetTopicStatsInfo, wire.TopicRequestHeader{Topic: topic, Unlisted: true}, &stats)
+			if err != nil && !RejectedWith(err, wire.ResponseTopicNotExist) {
+				return "", err
+			} else if err == nil && !stats.IsCounted {
+				doubt = " and any others that could not be counted"
+			}
+			for _, q := range stats.OffsetTable {
+				listed += q.MaxOffset - q.MinOffset
+			}
+			for noun, n := range stats.Unlisted {
+				unlisted[noun] += n
+			}
+		}
+	}
+	text := plural.Count(listed, "message")
+	for _, noun := range slices.Sorted(maps.Keys(unlisted)) {
+		if unlisted[noun] > 0 {
+			text += ", " + plural.Count(unlisted[noun], noun)
+		}
+	}
+	return text + doubt, nil
 }
 
 // RemoveTopic deletes a topic from the brokers, and from all other members of their catalog. It

@@ -163,6 +163,11 @@ type ConsumerOffsetWrapper struct {
 type TopicStatsTable struct {
 	OffsetTable map[MessageQueue]TopicOffset `json:"offsetTable"`
 	TopicPutTPS float64                      `json:"topicPutTps"`
+	// Unlisted is peregrine's own field, and is set only on request. It counts what a deletion of
+	// the topic would destroy besides the messages in OffsetTable, by nouns like "half message".
+	Unlisted map[string]int64 `json:"peregrineUnlisted,omitempty"`
+	// IsCounted is set if Unlisted is complete.
+	IsCounted bool `json:"peregrineCounted,omitempty"`
 }
 
 // TopicOffset is a queue's offset range and the time of its newest message in epoch ms

@@ -178,6 +178,9 @@ type DeleteSubscriptionGroupRequestHeader struct {
 // REGISTER_TOPIC_IN_NAMESRV (217), GET_TOPIC_CONFIG (351).
 type TopicRequestHeader struct {
 	Topic string `wire:"topic,required"`
+	// Unlisted is peregrine's own field for GET_TOPIC_STATS_INFO (202). It asks for
+	// TopicStatsTable.Unlisted, which is slow to count.
+	Unlisted bool `wire:"peregrineUnlisted,omitempty"`
 }
 
 // GroupRequestHeader is the header of GET_SUBSCRIPTIONGROUP_CONFIG (352).

@@ -178,6 +178,9 @@ func (s *Service) PendingByTopic() map[string]int64 { return s.published.counts(
 // nil on a slave, and on a master that has not begun to deliver.
 func (s *Service) CheckpointBody() []byte { return s.published.timercheck(s.opts.Now) }
 
+// CountFor returns the number of a topic's timers that are not due yet, including recalled timers.
+func (s *Service) CountFor(topic string) int64 { return s.published.counts()[topic] }
+
 // MetricsBody returns the response body of GET_TIMER_METRICS: the pending timers by topic
 // (TimerMetricsSerializeWrapper).
 func (s *Service) MetricsBody() []byte {

@@ -13,7 +13,6 @@ import (
 	"peregrine/admin"
 	"peregrine/broker/tables/attribute"
 	"peregrine/broker/tables/groups"
-	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -117,11 +116,11 @@ func (p *apply) planGroups(ctx context.Context, brokers []admin.Server, wanted m
 	}
 	for _, name := range pruned(p, present, wanted) {
 		holders := present.Holders(name)
-		letters, remove, err := p.prepareGroupDeletion(ctx, holders, admin.GroupTable(present), name)
+		contents, remove, err := p.prepareGroupDeletion(ctx, holders, admin.GroupTable(present), name)
 		if err != nil {
 			return err
 		}
-		p.delete("group", name, holders, remove, "with its offsets, its retries and "+plural.Count(letters, "dead letter"))
+		p.delete("group", name, holders, remove, "with "+contents)
 	}
 	return nil
 }

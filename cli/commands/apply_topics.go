@@ -13,7 +13,6 @@ import (
 	"peregrine/broker/tables/attribute"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
-	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -177,12 +176,11 @@ func (p *apply) planTopics(ctx context.Context, brokers []admin.Server, wanted m
 	}
 	for _, name := range pruned(p, present, wanted) {
 		holders := present.Holders(name)
-		queues, err := admin.Each(holders, func(b admin.Server) ([]admin.Queue, error) { return p.QueuesOn(ctx, b, name, 0) })
+		contents, err := p.DescribeContents(ctx, holders, name)
 		if err != nil {
 			return err
 		}
-		lost := "with " + plural.Count(admin.MessagesIn(slices.Concat(queues...)), "message")
-		p.delete("topic", name, holders, func() error { return p.RemoveTopic(ctx, holders, name) }, lost)
+		p.delete("topic", name, holders, func() error { return p.RemoveTopic(ctx, holders, name) }, "with "+contents)
 	}
 	return nil
 }

@@ -204,9 +204,9 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	letters, remove, err := a.prepareGroupDeletion(ctx, brokers, table, group)
+	contents, remove, err := a.prepareGroupDeletion(ctx, brokers, table, group)
 	if err == nil {
-		err = a.confirm("delete group %s with its offsets, its retries and %s", group, plural.Count(letters, "dead letter"))
+		err = a.confirm("delete group %s with %s", group, contents)
 	}
 	if err == nil {
 		err = remove()
@@ -214,23 +214,26 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	return a.doneUnless(err, "deleted", "group", group, brokers)
 }
 
-// prepareGroupDeletion makes the checks. It returns the number of dead letters, and the deletion.
+// prepareGroupDeletion makes the checks. It returns what would be destroyed, and the deletion.
 func (a *app) prepareGroupDeletion(
 	ctx context.Context, brokers []admin.Server, table admin.GroupTable, group string,
-) (letters int64, remove func() error, _ error) {
+) (contents string, remove func() error, _ error) {
 	owned, err := a.PopRetryTopics(ctx, brokers, table, group)
 	if err != nil {
-		return 0, nil, err
+		return "", nil, err
 	}
+	owned = append(owned, wire.RetryPrefix+group)
+	retries, retriesErr := a.DescribeContents(ctx, brokers, owned...)
 	queues, err := admin.Each(brokers, func(b admin.Server) ([]admin.Queue, error) { return a.QueuesOn(ctx, b, wire.DLQPrefix+group, 0) })
 	remove = func() error {
 		// The group goes last, so that the command can be repeated after a failure.
-		for _, topic := range append(owned, wire.RetryPrefix+group, wire.DLQPrefix+group) {
+		for _, topic := range append(owned, wire.DLQPrefix+group) {
 			if err := a.RemoveTopic(ctx, brokers, topic); err != nil {
 				return err
 			}
 		}
 		return a.RemoveGroup(ctx, brokers, group)
 	}
-	return admin.MessagesIn(slices.Concat(queues...)), remove, cmp.Or(err, a.CheckOffline(ctx, brokers, group), a.ConnectNameServers())
+	contents = "its offsets, its retries (" + retries + ") and " + plural.Count(admin.MessagesIn(slices.Concat(queues...)), "dead letter")
+	return contents, remove, cmp.Or(retriesErr, err, a.CheckOffline(ctx, brokers, group), a.ConnectNameServers())
 }

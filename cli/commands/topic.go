@@ -229,16 +229,14 @@ func (a *app) deleteTopic(ctx context.Context, args []string) error {
 		return err
 	}
 	brokers := admin.BrokersOf(route)
-	queues, err := a.Queues(ctx, topic)
-	if err == nil {
-		err = a.ConnectNameServers()
-	}
+	contents, err := a.DescribeContents(ctx, brokers, topic)
+	err = cmp.Or(err, a.ConnectNameServers())
 	from := strings.Join(admin.BrokerNamesOf(brokers), ", ")
 	if reachesDown {
 		from += ", and an unknown number of messages from each broker that is down: " + down
 	}
 	if err == nil {
-		err = a.confirm("delete topic %s with %s from %s", topic, plural.Count(admin.MessagesIn(queues), "message"), from)
+		err = a.confirm("delete topic %s with %s from %s", topic, contents, from)
 	}
 	if err == nil {
 		err = a.RemoveTopic(ctx, brokers, topic)

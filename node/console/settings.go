@@ -10,7 +10,6 @@ import (
 	"peregrine/admin"
 	"peregrine/internal/message"
 	"peregrine/internal/output"
-	"peregrine/internal/plural"
 )
 
 type groupSettings struct {
@@ -148,14 +147,13 @@ func (r *changeRun) deleteTopic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	queues, err := r.session.Queues(ctx, r.Topic)
+	brokers := admin.BrokersOf(route)
+	contents, err := r.session.DescribeContents(ctx, brokers, r.Topic)
 	if err = cmp.Or(err, r.session.ConnectNameServers()); err != nil {
 		return err
 	}
-	messages := admin.MessagesIn(queues)
-	brokers := admin.BrokersOf(route)
 	names := strings.Join(admin.BrokerNamesOf(brokers), ", ")
-	if err := r.confirm(fmt.Sprintf("delete topic %s with %s from %s", r.Topic, plural.Count(messages, "message"), names)); err != nil {
+	if err := r.confirm(fmt.Sprintf("delete topic %s with %s from %s", r.Topic, contents, names)); err != nil {
 		return err
 	}
 

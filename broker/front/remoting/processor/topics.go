@@ -3,6 +3,7 @@ package processor
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -159,7 +160,7 @@ func (s *service) systemTopics(*Request) wire.Reply {
 }
 
 // topicStats serves GET_TOPIC_STATS_INFO (202).
-func (s *service) topicStats(_ *Request, h wire.TopicRequestHeader) wire.Reply {
+func (s *service) topicStats(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	topic := s.Topics.Find(h.Topic)
 	if topic == nil {
 		return failure(wire.ResponseTopicNotExist, "topic["+names.Quote(h.Topic)+"] not exist")
@@ -178,7 +179,36 @@ func (s *service) topicStats(_ *Request, h wire.TopicRequestHeader) wire.Reply {
 		}
 		body.OffsetTable[s.messageQueue(h.Topic, id)] = o
 	}
+	if h.Unlisted {
+		body.Unlisted, body.IsCounted = s.countUnlisted(r, h.Topic, len(body.OffsetTable))
+	}
 	return success(nil, wire.EncodeBody(body))
+}
+
+// countUnlisted returns TopicStatsTable.Unlisted for a topic that has listed queues. A service that
+// cannot count is no error, because a broker in trouble must still let its topics be deleted.
+func (s *service) countUnlisted(r *Request, topic string, listed int) (counts map[string]int64, isComplete bool) {
+	const delayedTimeMax = time.Second
+	isOwn := func(name []byte) bool { return string(name) == topic }
+	timers, timersErr := s.Timers.List(r.Context, wire.PendingMax, isOwn)
+	halves, halvesErr := s.Transactions.List(math.MaxInt, isOwn)
+	delayed, isPartial := s.Delays.CountFor(topic, time.Now().Add(delayedTimeMax))
+	counts = map[string]int64{"timer message": int64(len(timers.Messages)), "delayed message": delayed,
+		"half message": int64(len(halves.Messages))}
+	if timers.More {
+		// The counter is only the second choice, because it includes recalled timers.
+		counts["timer message"] = s.Timers.CountFor(topic)
+	}
+	for _, name := range append(s.Deletions.PopRetryTopics(topic), topic) {
+		for _, q := range s.Store.QueuesOf(name) {
+			if name != topic {
+				counts["retry message"] += int64(q.Max() - q.First())
+			} else if int(q.ID()) >= listed {
+				counts["hidden message"] += int64(q.Max() - q.First())
+			}
+		}
+	}
+	return counts, timersErr == nil && halvesErr == nil && !halves.More && !isPartial
 }
 
 func (s *service) messageQueue(topic string, id int32) wire.MessageQueue {
