@@ -35,10 +35,12 @@ export function time(ms) {
 export const moment = ms => time(ms).slice(0, 19);
 
 // position adds the browser's time zone to a date, since the server may be in another. It leaves
-// offsets and durations alone.
+// offsets and durations alone. It also leaves a day that its month lacks, so that the server refuses
+// it; JavaScript would take 31 February for 3 March.
 export function position(text) {
   const date = new Date(text.length === 10 ? `${text}T00:00` : text.replace(" ", "T"));
-  return /^\d{4}-\d\d-\d\d/.test(text) && !Number.isNaN(date.getTime()) ? date.toISOString() : text;
+  const isDay = /^\d{4}-\d\d-\d\d/.test(text) && new Date(text.slice(0, 10)).getUTCDate() === Number(text.slice(8, 10));
+  return isDay && !Number.isNaN(date.getTime()) ? date.toISOString() : text;
 }
 
 // indented returns a JSON object or array with one value on each line, or else null. It changes only
