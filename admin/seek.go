@@ -1,9 +1,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"peregrine/internal/plural"
 	"peregrine/internal/shell"
@@ -17,6 +19,8 @@ type SeekOptions struct {
 	DryRun bool  // the plan will not be applied, so the group may be online on any broker
 	// OnlyRetries leaves the offsets in the topics as they are. To must be the end.
 	OnlyRetries bool
+	// AddTopics allows topics that the group does not consume.
+	AddTopics bool
 }
 
 // Move is a change of one offset.
@@ -114,7 +118,7 @@ func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o 
 	}
 	if !o.OnlyRetries {
 		p.Moves, err = c.planMoves(ctx, brokers, group, topics, o)
-		if err != nil {
+		if err = cmp.Or(err, p.checkConsumed(ctx, rows, topics, o.AddTopics || isForAll)); err != nil {
 			return nil, err
 		}
 		p.Effect = effectOf(p.Moves)
@@ -127,6 +131,27 @@ func (c *Client) PlanSeek(ctx context.Context, group string, topics []string, o 
 	}
 	p.Action = fmt.Sprintf("make group %s %s", group, p.Effect)
 	return p, p.chooseRequests(ctx, o)
+}
+
+// checkConsumed fails for a topic that the group does not consume. Its offsets there would never
+// move, so the group would lag for ever and hold the topic's messages on the disk. A group that
+// consumes nothing yet may get any topic, because a seek is the way to choose where it starts.
+func (p *SeekPlan) checkConsumed(ctx context.Context, rows []QueueLag, topics []string, allowsAny bool) error {
+	members, err := p.client.Members(ctx, p.Brokers, p.group)
+	consumed := topicsIn(rows)
+	if err != nil || allowsAny || (len(members) == 0 && len(consumed) == 0 && !p.client.hasHidden.Load()) {
+		return err
+	}
+	for _, topic := range topics {
+		// rows lack the topics that the present members have dropped, so look at the moves too.
+		isConsumed := strings.HasPrefix(topic, wire.RetryPrefix+p.group) || slices.Contains(consumed, topic) ||
+			slices.ContainsFunc(p.Moves, func(m Move) bool { return m.Topic == topic && m.From != nil }) ||
+			slices.ContainsFunc(members, func(m Member) bool { _, subscribes := m.Subscriptions[topic]; return subscribes })
+		if !isConsumed {
+			return Usagef("group %s does not consume topic %s; check the name, or ask to add the topic; use --add-topic", p.group, topic)
+		}
+	}
+	return nil
 }
 
 // withRetriedTopics adds to topics each topic for which the group still has a POP retry topic, even

@@ -122,7 +122,7 @@ func (m *mqadmin) reset(ctx context.Context, r offsetReset) error {
 	if err != nil {
 		return err
 	}
-	plan, err := m.Only(broker).PlanSeek(ctx, r.group, []string{r.topic}, &admin.SeekOptions{To: to, Queue: r.queue})
+	plan, err := m.Only(broker).PlanSeek(ctx, r.group, []string{r.topic}, &admin.SeekOptions{To: to, Queue: r.queue, AddTopics: true})
 	if err != nil {
 		return err
 	}

@@ -23,6 +23,7 @@ func (a *app) seekCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show the new offsets and change nothing")
 	cmd.Flags().BoolVar(&o.OnlyRetries, "only-retries", false, "with --to end, skip only the messages that wait for a retry, "+
 		"and keep the group's offsets in its topics")
+	cmd.Flags().BoolVar(&o.AddTopics, "add-topic", false, "allow a topic that the group does not consume yet; a new group needs no flag")
 	_ = cmd.MarkFlagRequired("to")
 	return a.destructive(cmd)
 }

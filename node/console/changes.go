@@ -21,7 +21,7 @@ import (
 
 // change is the body of a request for a change. Each action uses some of the fields.
 type change struct {
-	Confirmed bool
+	Confirmed, AddTopic bool
 
 	Topic, Group                                    string
 	Body, Tag, Keys, Properties, Delay, ShardingKey string
@@ -137,7 +137,7 @@ func (r *changeRun) seek(ctx context.Context) error {
 			return err
 		}
 	}
-	o := admin.SeekOptions{Queue: admin.AllQueues}
+	o := admin.SeekOptions{Queue: admin.AllQueues, AddTopics: r.AddTopic}
 	if r.Queue != "" {
 		id, err := strconv.ParseUint(r.Queue, 10, 31)
 		if err != nil {

@@ -139,6 +139,7 @@ export const createTopicButton = () => button("Create a topic", "create-topic", 
 export const seekButton = group => button("Reset offsets", "seek", () => [
   field("Topic", "topic", {placeholder: "all that it consumes"}, "label.whole"),
   field("To", "to", {required: true, placeholder: "beginning, end, an offset, 15m or 2026-01-31 08:00"}, "label.whole"),
+  check("Add the topic to the group, if the group does not consume it yet", "addTopic"),
 ], {group});
 
 export const skipButton = (group, broker, m) => button("Skip the message", `seek?broker=${encodeURIComponent(broker)}`, () => [],
