@@ -78,8 +78,8 @@ func TestReferenceListsEveryRequestCode(t *testing.T) {
 
 func TestPrintedConfigurationShowsWarnings(t *testing.T) {
 	var stdout, stderr strings.Builder
-	code := Main("", []string{"-p", "flushDiskTyp=SYNC_FLUSH"}, &stdout, &stderr)
-	if code != exit.OK || !strings.Contains(stderr.String(), "did you mean flushDiskType?") || strings.Contains(stdout.String(), "mean") {
+	code := Main("", []string{"-p", "deleteWhn=05"}, &stdout, &stderr)
+	if code != exit.OK || !strings.Contains(stderr.String(), "did you mean deleteWhen?") || strings.Contains(stdout.String(), "mean") {
 		t.Errorf("exit code %d, stderr: %s", code, &stderr)
 	}
 }

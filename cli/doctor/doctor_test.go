@@ -93,8 +93,8 @@ func TestMigrationCheckModifiesNothing(t *testing.T) {
 		{"killed", "killed-5.5.0", sizes, "", []string{"store warn", "did not stop cleanly"}},
 		{"other sizes", "clean-5.5.0", "", "", []string{"store fail", "mappedFileSizeCommitLog"}},
 		{"no data", "clean-5.5.0", "storePathRootDir=missing\n", "", []string{"store warn", "would start empty"}},
-		{"all obstacles at once", "clean-5.5.0", sizes + "duplicationEnable=true\nflushDiskTyp=SYNC_FLUSH\n", "config/rdb/000004.log",
-			[]string{"configuration fail broker.conf:6: duplicationEnable=true", "did you mean flushDiskType?", "store fail",
+		{"all obstacles at once", "clean-5.5.0", sizes + "duplicationEnable=true\ndeleteWhn=05\n", "config/rdb/000004.log",
+			[]string{"configuration fail broker.conf:6: duplicationEnable=true", "did you mean deleteWhen?", "store fail",
 				"cannot take over"}},
 		{"takeover", "clean-5.5.0", sizes, "consumequeue_rocksdb/LOG", []string{"takeover warn", "queues in RocksDB"}},
 	} {

@@ -38,7 +38,7 @@ func TestCredentialsUnderAMisspelledKeyAreHidden(t *testing.T) {
 func TestAccessSettings(t *testing.T) {
 	const on, user = "authenticationEnabled=true\n", `initAuthenticationUser={"username":"root","password":"hunter2"}` + "\n"
 	for _, text := range []string{
-		"authenticationEnable=true", on + "AuthorizationEnabled=true", "aclEnabled=true", "tls.server.mod=enforcing",
+		"authenticationEnable=true", on + "authorisationEnabled=true", "aclEnabled=true", "tls.server.mod=enforcing",
 		"authorizationEnabled=true", on + "authenticationProvider=com.example.Provider", on + "authorizationStrategy=Stateless",
 		`initAuthenticationUser={"username":"root","pasword":"hunter2"}`, "innerClientAuthenticationCredentials=hunter2",
 	} {

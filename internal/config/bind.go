@@ -2,7 +2,6 @@ package config
 
 import (
 	"slices"
-	"strings"
 )
 
 // networkKeys show that the operator expects clients or nodes on other machines.
@@ -29,7 +28,7 @@ func (l *loader) chooseBindAddress(c *Config, standsInForApache bool) {
 			// This variable is often set for the admin commands, with this broker's own address.
 			return slices.ContainsFunc(c.NameServers(), func(addr string) bool { return !isLoopback(addr) })
 		}
-		return s.Value != "" && !strings.EqualFold(s.Value, "false")
+		return s.Value != "" && switchValue(s.Value) != "false"
 	}
 	c.BindAddress = "127.0.0.1"
 	if !c.Dev && (!isBroker || slices.ContainsFunc(networkKeys, asksForMore)) {

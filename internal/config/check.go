@@ -286,7 +286,7 @@ func (l *loader) checkNamesrv(c *Config) {
 	case len(valid) > nameServersMax:
 		l.fail(s, fmt.Sprintf("expected at most %d addresses", nameServersMax))
 	case len(invalid) == 0:
-	case s.Origin.Rank <= FromFile:
+	case s.Origin.Rank < FromFile:
 		l.warn(s, fmt.Sprintf("ignoring %q: %s", invalid, reason))
 	default:
 		l.fail(s, reason)

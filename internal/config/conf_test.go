@@ -17,6 +17,9 @@ var deliberate = map[string]string{
 	"02-trailing-blanks autoCreateTopicEnable": "trailing whitespace is trimmed; Apache reads false",
 	"02-trailing-blanks listenPort":            "trailing whitespace is trimmed; Apache keeps 10911",
 	"02-trailing-blanks fileReservedTime":      "the same",
+	"14-booleans longPollingEnable":            "yes means true; Apache reads false",
+	"14-booleans messageIndexEnable":           "the same for 1",
+	"14-booleans clusterTopicEnable":           "the same for on",
 	"17-articles peregrine.reputShards":        "set through an alias",
 	"19-ratios brokerId":                       "a master has id 0; Apache resets it later during startup",
 }

@@ -14,8 +14,7 @@
 //	values     "A|B|C": the valid strings, case-sensitive
 //	only       the supported values; others are errors, since ignoring them would be unsafe
 //	why        selects the explanation for an unsupported value
-//	guard      "yes" for a protection: a misspelled "true" switches it on, and any other
-//	           misspelled value, or a misspelled key, is an error
+//	guard      "yes" for a protection: a misspelled key is an error, and not just unknown
 //	pending    the unimplemented feature that the key controls; reported at startup
 //	reload     "yes" if UPDATE_BROKER_CONFIG can change it at run time
 //	important  "yes" if -m prints it
@@ -27,7 +26,8 @@
 // # Precedence
 //
 // From highest to lowest: key=value arguments, flags, PEREGRINE_ variables, the file, NAMESRV_ADDR,
-// defaults. The file has the syntax of java.util.Properties.
+// defaults. The file has the syntax of java.util.Properties; lenient.go says which mistakes in it
+// are corrected.
 //
 // After Load and Resolve, a Config is immutable and safe for concurrent use.
 package config

@@ -10,9 +10,11 @@ import (
 func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 	for line, want := range map[string]string{
 		"brokerId = 0 # the master":           "brokerId=0",
-		"fileReservedTime=3 days":             "fileReservedTime=72",
 		"fileReservedTime=999999999":          "fileReservedTime=8760000",
 		"bindAddress=":                        "bindAddress=127.0.0.1",
+		"aclEnable=":                          "aclEnable=false",
+		"flushDiskType=":                      "flushDiskType=ASYNC_FLUSH",
+		"deleteWhen=":                         "deleteWhen=04",
 		"listenPort=":                         "listenPort=10911",
 		"flushIntervalCommitLog=0":            "flushIntervalCommitLog=1",
 		"serverChannelMaxIdleTimeSeconds=0":   "serverChannelMaxIdleTimeSeconds=86400",
@@ -26,10 +28,6 @@ func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 		"flushDiskType=ASYNC":                 "flushDiskType=ASYNC_FLUSH",
 		"brokerRole=MASTER":                   "brokerRole=ASYNC_MASTER",
 		"brokerName=broker-a # first":         "brokerName=broker-a",
-		"brokerIP1=${HOST_IP}":                "brokerIP1=",
-		"brokerIP2=a b":                       "brokerIP2=",
-		"deleteWhen=04:00":                    "deleteWhen=04",
-		"namesrvAddr=a:9876;b":                "namesrvAddr=a:9876;b",
 		"transientStorePoolEnable=true":       "writeWithoutMmap=true",
 		"brokerRole=SYNC_MASTER # two copies": "brokerRole=SYNC_MASTER",
 	} {
@@ -48,8 +46,11 @@ func TestFilesThatStartApacheLoadWithAWarning(t *testing.T) {
 
 func TestUnsafeValuesInFilesAreErrors(t *testing.T) {
 	for _, line := range []string{
-		"flushDiskType=SYNC", `flushDiskType="SYNC_FLUSH"`, "brokerRole=slave", "brokerRole=SYNC",
-		`authorizationEnabled="true"`, "duplicationEnable=true;",
+		"flushDiskType=SYNC", "brokerRole=SLAVE", "brokerRole=SYNC",
+		"authorizationEnabled=true", "duplicationEnable=true", "brokerRole=ASYNC_SLAVE", "flushDiskType=DURABLE", "tls.server.mode=",
+		"fileReservedTime=3 days", "fileReservedTime=720h", "fileReservedTime=1,000", "maxMessageSize=8M", "diskMaxUsedSpaceRatio=0.88",
+		"listenPort=${PORT}", "brokerIP1=${HOST_IP}", "brokerIP2=a b", "deleteWhen=02:00", "namesrvAddr=a:9876,b:9876",
+		"aclEnable=ture", "autoCreateTopicEnable=flase", "timerWheelEnable=", "cleanFileForciblyEnable=never",
 		"tlsServerMode=enforce", "listenPort=65536", "mappedFileSizeCommitLog=100", "messageDelayLevel=1s 5x", "peregrine.eventLoops=x",
 	} {
 		if _, _, err := load("\n" + line); err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: "+line) {
@@ -80,7 +81,7 @@ func TestNamesrvFilesFollowTheSameRules(t *testing.T) {
 		return LoadNamesrv("namesrv.conf", append(args, "tls.config.file="), func(string) ([]byte, error) { return []byte(text), nil })
 	}
 	for line, want := range map[string]string{
-		"listenPort=9877 # second":          "listenPort=9876",
+		"listenPort=9877 # second":          "listenPort=9877",
 		"listenPort=9880":                   "peregrine.http=off",
 		"serverChannelMaxIdleTimeSeconds=0": "serverChannelMaxIdleTimeSeconds=86400",
 		"bindAddress=":                      "bindAddress=127.0.0.1",

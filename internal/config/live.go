@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"peregrine/internal/textfile"
 )
 
 // Limits on one update: its size in bytes and its number of keys.
@@ -72,7 +74,7 @@ func ParseChange(body []byte) (map[string]string, error) {
 	if len(body) > changeMax {
 		return nil, fmt.Errorf("the settings to change are %d bytes long, the limit is %d", len(body), changeMax)
 	}
-	entries, _, err := readProperties(body)
+	entries, _, err := readEntries(body)
 	if err != nil {
 		return nil, fmt.Errorf("line %w", err)
 	}
@@ -143,7 +145,7 @@ func (l *Live) Configured(key string, file []byte) (value string, isStated bool)
 		return "", false
 	}
 	origin, wasStated := l.origins[key]
-	entries, _, err := readProperties(file)
+	entries, _, err := readEntries(textfile.Decode(file))
 	if origin.Rank > FromFile || file == nil || err != nil {
 		return k.Get(l.started), wasStated
 	}
@@ -338,9 +340,9 @@ func shorten(text string) string {
 	return text
 }
 
-// EditFile applies changes to the contents of a broker.conf and preserves all other bytes. It
+// EditFile applies changes to the text of a broker.conf and preserves all other bytes. It
 // replaces the last entry with a key's canonical name, or appends one. It fails if data cannot be
-// parsed.
+// parsed. The text is decoded, as ReadConfFile returns it, so a file in UTF-16 is saved as UTF-8.
 func EditFile(data []byte, changes []Change) ([]byte, error) {
 	spans, err := lastSpans(data)
 	if err != nil {
@@ -396,7 +398,7 @@ type span struct{ begin, end int }
 
 // lastSpans locates the last entry of each key.
 func lastSpans(data []byte) (map[string]span, error) {
-	entries, _, err := readProperties(data)
+	entries, _, err := readEntries(data)
 	if err != nil {
 		return nil, fmt.Errorf("line %w", err)
 	}

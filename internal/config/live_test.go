@@ -104,8 +104,9 @@ func FuzzEditFile(f *testing.F) {
 	f.Add([]byte("deleteWhen=04\n# x\nmine=\\\n 1"))
 	f.Add([]byte("deleteWhen\\\r\n:04\r\r\\\n\\"))
 	f.Add([]byte("\n0\\\r"))
+	f.Add([]byte("deleteWhen=03\nDELETEWHEN='04' # x\na=\\ud83d\\ude00"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		before, _, err := readProperties(data)
+		before, _, err := readEntries(data)
 		if err != nil {
 			return
 		}
@@ -113,7 +114,7 @@ func FuzzEditFile(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		after, _, err := readProperties(edited)
+		after, _, err := readEntries(edited)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -206,40 +206,51 @@ func (l *loader) readFile(path string, readFile func(string) ([]byte, error)) {
 		l.errs = append(l.errs, fmt.Errorf("configuration file %s: %w", path, err))
 		return
 	}
-	entries, notes, err := readProperties(data)
+	for _, s := range l.fileSettings(path, data) {
+		l.add(s)
+	}
+}
+
+// fileSettings returns the settings in the text of a properties file: the last for each key.
+func (l *loader) fileSettings(path string, text []byte) (settings []Setting) {
+	entries, notes, err := readEntries(text)
 	for _, note := range notes {
 		l.report.Notes = append(l.report.Notes, path+":"+note)
 	}
 	if err != nil {
 		l.errs = append(l.errs, fmt.Errorf("%s:%w", path, err))
-		return
 	}
-	seen := map[string]int{}
+	last := map[string]entry{}
 	for _, e := range entries {
-		if first, twice := seen[e.key]; twice {
+		switch first, twice := last[e.key]; {
+		case twice && first.isRespelled != e.isRespelled && first.value != e.value:
+			// Apache RocketMQ reads only one of the spellings, so their order says nothing.
+			l.errs = append(l.errs, fmt.Errorf("%s:%d: line %d gives %s another value; remove one line", path, e.line, first.line, e.key))
+		case twice && l.knows(e.key): // an unknown key may be a part of a secret
 			l.report.Notes = append(l.report.Notes, fmt.Sprintf("%s:%d: %s is given twice, this line wins over line %d",
-				path, e.line, e.key, first))
+				path, e.line, e.key, first.line))
 		}
-		seen[e.key] = e.line
+		last[e.key] = e
 	}
-	for _, e := range entries {
-		if seen[e.key] == e.line {
-			value := trim(e.value)
-			l.add(Setting{Key: e.key, Value: value, Origin: Origin{FromFile, path, e.line}, padded: value != e.value})
+	for i, e := range entries {
+		if last[e.key] == e {
+			settings = append(settings, Setting{Key: e.key, Value: trim(e.value), Origin: Origin{FromFile, path, e.line},
+				padded: trim(e.value) != e.value, followsSecret: i > 0 && secretKey.MatchString(entries[i-1].key)})
 		}
 	}
+	return settings
+}
+
+// knows reports whether a key has a field, is an alias, or is known to have no effect.
+func (l *loader) knows(key string) bool {
+	name, _ := canonicalName(key)
+	return l.fields[name] || l.reasons[key] != ""
 }
 
 // add records a setting unless an earlier one takes precedence.
 func (l *loader) add(s Setting) {
 	name, _ := canonicalName(s.Key)
-	if _, known := l.reasons[s.Key]; !known && !l.fields[name] {
-		if meant := l.resemblesProtection(s); meant != "" {
-			l.fail(s.withoutValue(), "no such key; did you mean "+meant+"?")
-			return
-		}
-	}
-	if l.divert(name, s) {
+	if (!l.knows(s.Key) && l.screenUnknown(s)) || l.divert(name, s) {
 		return
 	}
 	if !l.fields[name] {
@@ -254,7 +265,7 @@ func (l *loader) add(s Setting) {
 // resemblesProtection returns the key of a protection that s was probably meant to switch on, or
 // "". Ignoring such a setting would leave the protection off.
 func (l *loader) resemblesProtection(s Setting) string {
-	if strings.ToLower(s.Value) == "false" {
+	if switchValue(s.Value) == "false" {
 		return ""
 	}
 	// enableACL is what Apache RocketMQ's proxy calls the broker's aclEnable.
@@ -310,7 +321,7 @@ func (l *loader) reportIgnored(s Setting) {
 		text = "did you mean " + suggestion + "?"
 		reason += "; " + text
 	}
-	if strings.HasPrefix(strings.ToLower(s.Key), "peregrine.") {
+	if isOwnKey(s.Key) {
 		l.fail(s, reason)
 		return
 	}
@@ -337,7 +348,6 @@ func (l *loader) build() *Config {
 		} else if s.lenient() {
 			if text, warning = k.interpret(s); warning != "" {
 				l.warn(s, warning)
-				s.padded = false
 			}
 		}
 		value, warning, err := k.parse(text)
@@ -347,12 +357,6 @@ func (l *loader) build() *Config {
 		}
 		if warning != "" {
 			l.warn(s, warning)
-		}
-		if s.padded && k.Type == "number" {
-			l.warn(s, "trailing whitespace ignored; Apache would keep its default")
-		}
-		if s.padded && value == true {
-			l.warn(s, "trailing whitespace ignored; Apache would read false")
 		}
 		if s.Key == keepLocksKey {
 			value = value == false

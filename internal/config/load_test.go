@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func TestDefaultsNeedNoFile(t *testing.T) {
@@ -329,12 +331,12 @@ func TestUnsupportedFeaturesAreErrors(t *testing.T) {
 func TestKeysWithoutEffectAreListedOnce(t *testing.T) {
 	_, report := mustLoad(t,
 		"sendMessageThreadPoolNums=8\nfoo.bar=1\nsendMessageThreadPoolNums=16\n"+
-			"listenport=5\nfileReservedTimes=3\nenableCalcFilterBitMap=true\n")
+			"listenProt=5\ndeleteWhn=3\nenableCalcFilterBitMap=true\n")
 	want := []string{
 		"broker.conf:3: sendMessageThreadPoolNums is given twice, this line wins over line 1",
 		"unknown keys, ignored: foo.bar (broker.conf:2)",
-		"unknown keys, ignored (did you mean listenPort?): listenport (broker.conf:4)",
-		"unknown keys, ignored (did you mean fileReservedTime?): fileReservedTimes (broker.conf:5)",
+		"unknown keys, ignored (did you mean listenPort?): listenProt (broker.conf:4)",
+		"unknown keys, ignored (did you mean deleteWhen?): deleteWhn (broker.conf:5)",
 		"keys without effect (peregrine has no such thread pools): sendMessageThreadPoolNums (broker.conf:3)",
 		"keys of unimplemented features (filter bitmaps): enableCalcFilterBitMap (broker.conf:6)",
 	}
@@ -349,15 +351,17 @@ func TestBrokenFileIsReadFromItsBackup(t *testing.T) {
 	const good = "listenPort=20911\n"
 	for _, c := range []struct{ main, backup, note, fails string }{
 		{good, "listenPort=1\n", "", ""},
-		{"-", good, "is missing", ""},
-		{"", good, "is empty", ""},
-		{strings.Repeat("\x00", 17), good, "zero byte at position 0", ""},
-		{good + "\x00\x00", good, "zero byte at position 17", ""},
+		{"-", good, "is missing or empty", ""},
+		{"", good, "is missing or empty", ""},
+		{strings.Repeat("\x00", 17), good, "is missing or empty", ""},
+		{good + "\x00\x00", good, "", "broker.conf:2: the line has a zero byte"},
+		{testutil.WithByteOrderMarks(good)["UTF-16LE"], "listenPort=1\n", "", ""},
+		{"", testutil.WithByteOrderMarks(good)["UTF-16BE"], "is missing or empty", ""},
 		{"", "-", "", ""},
 		{"", "", "", ""},
 		{"-", "-", "", "broker.conf: file does not exist"},
 		{"-", "\x00", "", "broker.conf: file does not exist"},
-		{"\x00", "-", "", "broker.conf: corrupt: zero byte at position 0"},
+		{"\x00", "-", "", "broker.conf:1: the line has a zero byte"},
 	} {
 		files := map[string]string{"broker.conf": c.main, "broker.conf.bak": c.backup}
 		cfg, report, err := Cmdline.Load([]string{"-c", "broker.conf"}, noEnv, func(path string) ([]byte, error) {

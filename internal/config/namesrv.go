@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strconv"
@@ -70,7 +71,11 @@ func (l *loader) divert(name string, s Setting) bool {
 	if l.namesrv == nil || slices.Contains(namesrvKeys, name) || isTLSKey(name) {
 		return false
 	}
-	l.namesrv[s.Key] = s.Value
+	value, _, err := spellings()[strings.ToLower(name)].parse(s.Value)
+	if err != nil && !l.knows(name) { // a broker's key has no effect here, whatever its value
+		l.fail(s, err.Error())
+	}
+	l.namesrv[s.Key] = fmt.Sprint(value)
 	return true
 }
 

@@ -2,12 +2,17 @@ package config
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 	"strings"
 
 	"github.com/magiconair/properties"
+	"golang.org/x/text/encoding/charmap"
+
+	"peregrine/internal/textfile"
 )
 
 // configFileMax limits the file size in bytes. A file with every Apache key is about 15 KiB.
@@ -15,38 +20,35 @@ const configFileMax = 1 << 20
 
 // entry is a key-value pair in a properties file.
 type entry struct {
-	key, value string // the value includes trailing whitespace
-	line       int    // first line, 1-based
+	key, value  string // the value includes trailing whitespace
+	line        int    // first line, 1-based
+	isRespelled bool   // the file has the key in another case
 }
 
-// ReadConfFile reads a broker.conf using read. If the file is missing, empty or contains zero
-// bytes, it falls back to path.bak and explains that in note. A crash can cause those states,
-// because Apache does not rewrite the file atomically. An empty file without a backup is valid.
-func ReadConfFile(path string, read func(path string) ([]byte, error)) (data []byte, note string, err error) {
-	data, err = read(path)
-	problem := ""
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		problem = "is missing"
-	case err != nil:
-		return nil, "", err
-	case len(data) == 0:
-		problem = "is empty"
-	default:
-		if at := bytes.IndexByte(data, 0); at >= 0 {
-			problem = fmt.Sprintf("is corrupt: zero byte at position %d", at)
-			err = errors.New(strings.TrimPrefix(problem, "is ") + ", and there is no .bak to read instead")
-			data = nil
+// ReadConfFile returns the text of a broker.conf, using read. If the file is missing, is empty or
+// has only zero bytes, it falls back to path.bak and explains that in note. A crash can cause those
+// states, because Apache does not rewrite the file atomically. Any other content may be newer than
+// the backup, and so is never replaced by it. An empty file without a backup is valid.
+func ReadConfFile(path string, read func(path string) ([]byte, error)) (text []byte, note string, err error) {
+	isBlank := func(data []byte) bool { return len(bytes.Trim(data, "\x00")) == 0 }
+	data, err := read(path)
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && isBlank(data)) {
+		if backup, err := read(path + ".bak"); err == nil && !isBlank(backup) {
+			note = path + ": is missing or empty; " + path + ".bak is read instead and may lack the latest change"
+			return textfile.Decode(backup), note, nil
 		}
 	}
-	if problem == "" {
-		return data, "", nil
-	}
-	const suffix = ".bak"
-	if backup, berr := read(path + suffix); berr == nil && len(backup) > 0 && bytes.IndexByte(backup, 0) < 0 {
-		return backup, path + ": " + problem + "; " + path + suffix + " is read instead and may lack the latest change", nil
-	}
-	return data, "", err
+	return textfile.Decode(data), "", err
+}
+
+// surrogatePair matches the two escapes with which Java writes one character above U+FFFF. It also
+// matches an escaped backslash, whose second half must not be taken for the start of an escape.
+var surrogatePair = regexp.MustCompile(`\\\\|\\u[dD][89abAB][[:xdigit:]]{2}\\u[dD][c-fC-F][[:xdigit:]]{2}`)
+
+// joinSurrogates replaces a match of surrogatePair. The library would turn each half into U+FFFD.
+func joinSurrogates(escapes string) (character string) {
+	_ = json.Unmarshal([]byte(`"`+escapes+`"`), &character) // JSON has the same escapes
+	return strings.ReplaceAll(character, `\`, `\\`)
 }
 
 // readProperties parses data like java.util.Properties, as ISO-8859-1 and without expansion. The
@@ -56,42 +58,27 @@ func readProperties(data []byte) (entries []entry, notes []string, err error) {
 	if len(data) > configFileMax {
 		return nil, nil, fmt.Errorf("configuration file too large: %d bytes, the limit is %d", len(data), configFileMax)
 	}
-	if rest, found := bytes.CutPrefix(data, []byte("\xef\xbb\xbf")); found {
-		data = rest
-		notes = append(notes, "1: the byte order mark is skipped; Apache would treat it as part of the first key")
-	}
-	loader := properties.Loader{Encoding: properties.ISO_8859_1, DisableExpansion: true}
+	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
 	for _, l := range logicalLines(data) {
-		keyless := false
-		if l.text[0] == '=' || l.text[0] == ':' {
-			notes = append(notes, fmt.Sprintf("%d: a line without a key is ignored", l.number))
-			l.text = append([]byte("ignored"), l.text...) // still validate its escapes
-			keyless = true
-		}
-		p, err := loader.LoadBytes(l.text)
+		text, _ := charmap.ISO8859_1.NewDecoder().String(string(l.text)) // every byte is valid
+		// The library refuses a line without a key, so every key is parsed with a prefix.
+		p, err := loader.LoadBytes([]byte("_" + surrogatePair.ReplaceAllStringFunc(text, joinSurrogates)))
 		if err != nil {
-			return nil, notes, fmt.Errorf("%d: %w", l.number, lineError(err))
+			return nil, notes, fmt.Errorf(`%d: invalid properties syntax: \u needs 4 hex digits; write a backslash as \\`, l.number)
 		}
-		keys := p.Keys()
-		if len(keys) == 0 || keyless {
+		key := p.Keys()[0]
+		if key == "_" {
+			notes = append(notes, fmt.Sprintf("%d: a line without a key is ignored", l.number))
 			continue
 		}
 		if bytes.IndexFunc(l.text, func(r rune) bool { return r > 127 }) >= 0 {
 			notes = append(notes,
 				fmt.Sprintf("%d: non-ASCII bytes are read as ISO-8859-1, as in Apache; use \\uXXXX for other characters", l.number))
 		}
-		value, _ := p.Get(keys[0])
-		entries = append(entries, entry{key: keys[0], value: value, line: l.number})
+		value, _ := p.Get(key)
+		entries = append(entries, entry{key: key[1:], value: value, line: l.number})
 	}
 	return entries, notes, nil
-}
-
-// lineError strips the library's line number, which is relative to the logical line.
-func lineError(err error) error {
-	if _, what, ok := strings.Cut(err.Error(), ": "); ok && strings.HasPrefix(err.Error(), "properties: Line") {
-		return fmt.Errorf("invalid properties syntax: %s", what)
-	}
-	return err
 }
 
 // trim removes leading and trailing characters up to U+0020, like Java's String.trim.

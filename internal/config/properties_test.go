@@ -87,7 +87,6 @@ func TestLineNumbers(t *testing.T) {
 
 func TestFileRemarks(t *testing.T) {
 	for _, c := range []struct{ name, file, note, err string }{
-		{"byte order mark", "\xef\xbb\xbfa=1\n", "1: the byte order mark", ""},
 		{"UTF-8 text", "a=1\nb=\xc3\xa9\n", "2: non-ASCII bytes", ""},
 		{"no key", "a=1\n\n = x\n", "3: a line without a key", ""},
 		{"bad escape", "a=1\n\nb=\\u12\n", "", "3: "},

@@ -15,7 +15,7 @@ import (
 // ReplicationConfig holds the keys for masters and slaves, from Apache RocketMQ's BrokerConfig and
 // MessageStoreConfig.
 type ReplicationConfig struct {
-	BrokerRole           string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" important:"yes" doc:"role in a replicated group without a controller"`
+	BrokerRole           string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" guard:"yes" important:"yes" doc:"role in a replicated group without a controller"`
 	EnableControllerMode bool   `key:"enableControllerMode" default:"false" guard:"yes" doc:"let a controller elect the master"`
 	HaListenPort         int    `key:"haListenPort" default:"0" range:"0..65535" doc:"port for slaves; 0 = listenPort+1"`
 	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses, CIDR ranges and hosts that may connect to the HA port; empty = any. Nodes must still prove their identity"`

@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -49,8 +50,9 @@ type Setting struct {
 	Value  string
 	Origin Origin
 
-	padded      bool   // whitespace was trimmed
-	inProxyFile string // how rmq-proxy.json spells Key, if it comes from there
+	padded        bool   // whitespace was trimmed
+	followsSecret bool   // the line before has a secret, which may have wrapped into this line
+	inProxyFile   string // how rmq-proxy.json spells Key, if it comes from there
 }
 
 // written returns the key as the user can find it in its source.
@@ -74,13 +76,16 @@ func Redact(key, value string) string {
 			value = scheme + "://(hidden)" + rest[at:]
 		}
 	}
-	for _, word := range []string{"password", "secret", "credential", "token", "initauthenticationuser", "exporterheader"} {
-		if value != "" && (strings.Contains(strings.ToLower(key), word) || strings.Contains(strings.ToLower(value), `"`+word)) {
-			return "(hidden)"
-		}
+	if value != "" && (secretKey.MatchString(key) || secretInJSON.MatchString(value)) {
+		return "(hidden)"
 	}
 	return value
 }
+
+const secretWords = "(?i:password|secret|credential|token|initAuthenticationUser|exporterHeader)"
+
+// secretKey matches a key whose value may be a secret, and secretInJSON a value with such a key.
+var secretKey, secretInJSON = regexp.MustCompile(secretWords), regexp.MustCompile(`"` + secretWords)
 
 // Error is a setting that prevents startup.
 type Error struct {

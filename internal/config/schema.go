@@ -31,7 +31,7 @@ type Key struct {
 	Only      []string // supported values; nil for all
 	Why       string   // why other values are unsupported
 	Pending   string   // the unimplemented feature, if any
-	Guard     bool     // a misspelled "true" is read as true
+	Guard     bool     // a misspelled key is an error
 	Reload    bool
 	Important bool
 	Doc       string
@@ -122,21 +122,19 @@ func (k Key) Expect() string {
 	return "a string"
 }
 
+// isSwitch reports whether the key takes true and false, and perhaps also auto.
+func (k Key) isSwitch() bool { return k.Type == "yes/no" || slices.Contains(k.Values, "true") }
+
 // parse converts a trimmed value. warning is non-empty if the value was reinterpreted.
 func (k Key) parse(text string) (value any, warning string, err error) {
-	switch k.Type {
-	case "yes/no":
-		if strings.EqualFold(text, "true") {
-			return true, "", nil
-		}
-		if (k.Only != nil || k.Guard) && strings.HasPrefix(strings.ToLower(strings.Trim(text, `"'`)), "true") {
-			return true, "", nil // a misspelled request for a guarantee must not be read as its opposite
-		}
-		if !strings.EqualFold(text, "false") {
-			warning = "read as false, like any value other than true"
-		}
-		return false, warning, nil
-	case "number":
+	switch word := switchValue(text); {
+	case k.Type == "yes/no" && (word == "true" || word == "false"):
+		return word == "true", "", nil
+	case k.Type == "yes/no":
+		return nil, "", fmt.Errorf("expected %s", k.Expect())
+	case k.isSwitch():
+		text = word
+	case k.Type == "number":
 		if text == autoText && k.Default == autoText {
 			return int64(Auto), "", nil
 		}
@@ -149,11 +147,6 @@ func (k Key) parse(text string) (value any, warning string, err error) {
 			return clamped, k.clampWarning(clamped), nil
 		}
 		return n, "", nil
-	}
-	if k.Default == autoText && slices.Contains(k.Values, "true") && text != autoText {
-		// Apart from auto, this is one of Apache's booleans, and is read like the others.
-		value, warning, err = Key{Type: "yes/no"}.parse(text)
-		return fmt.Sprint(value), warning, err
 	}
 	if k.Values != nil && !slices.Contains(k.Values, text) {
 		return nil, "", fmt.Errorf("expected %s", k.Expect())

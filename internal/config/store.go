@@ -32,7 +32,7 @@ type StoreConfig struct {
 
 	MaxMessageSize int `key:"maxMessageSize" default:"4194304" unit:"bytes" range:"1..2147418111" reload:"yes" doc:"maximum body size; frames are limited to 16 MiB regardless"`
 
-	FlushDiskType                     string `key:"flushDiskType" default:"ASYNC_FLUSH" values:"ASYNC_FLUSH|SYNC_FLUSH" reload:"yes" important:"yes" doc:"SYNC_FLUSH acknowledges after a disk sync"`
+	FlushDiskType                     string `key:"flushDiskType" default:"ASYNC_FLUSH" values:"ASYNC_FLUSH|SYNC_FLUSH" guard:"yes" reload:"yes" important:"yes" doc:"SYNC_FLUSH replies after a sync"`
 	FlushIntervalCommitLog            int64  `key:"flushIntervalCommitLog" default:"500" unit:"ms" range:"1..3600000" reload:"yes" important:"yes" doc:"ASYNC_FLUSH: interval between flush checks"`
 	FlushCommitLogTimed               bool   `key:"flushCommitLogTimed" default:"true" reload:"yes" important:"yes" pending:"flush wakeups" doc:"ASYNC_FLUSH: flush on a timer and ignore wakeups"`
 	FlushCommitLogLeastPages          int    `key:"flushCommitLogLeastPages" default:"4" unit:"pages of 4096 bytes" range:"0..262144" reload:"yes" doc:"ASYNC_FLUSH: minimum dirty pages to flush"`
@@ -65,7 +65,7 @@ type StoreConfig struct {
 	MaxHashSlotNum       int  `key:"maxHashSlotNum" default:"5000000" range:"1..100000000" doc:"hash slots per index file; fixed per store"`
 	MaxIndexNum          int  `key:"maxIndexNum" default:"20000000" range:"1..100000000" doc:"items per index file; fixed per store"`
 
-	FileReservedTime                int64  `key:"fileReservedTime" default:"72" unit:"h" range:"0..8760000" reload:"yes" important:"yes" doc:"retention time of log files"`
+	FileReservedTime                int64  `key:"fileReservedTime" default:"72" guard:"yes" unit:"h" range:"0..8760000" reload:"yes" important:"yes" doc:"retention time of log files"`
 	DeleteWhen                      string `key:"deleteWhen" default:"04" reload:"yes" important:"yes" doc:"hours of the day at which expired files are deleted, separated by semicolons"`
 	CleanResourceInterval           int64  `key:"cleanResourceInterval" default:"10000" unit:"ms" range:"100..3600000" doc:"interval between retention passes"`
 	DeleteFileBatchMax              int    `key:"deleteFileBatchMax" default:"10" range:"1..10000" reload:"yes" important:"yes" doc:"maximum files deleted per retention pass"`

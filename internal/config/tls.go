@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io/fs"
 	"strings"
+
+	"peregrine/internal/textfile"
 )
 
 // Values of tls.server.mode (TlsMode), other than the default, permissive.
@@ -57,21 +59,16 @@ func (l *loader) readTLSFile(readFile func(string) ([]byte, error)) {
 	if errors.Is(err, fs.ErrNotExist) && file.Value == defaultTLSFile {
 		return
 	}
-	var entries []entry
-	if err == nil {
-		entries, _, err = readProperties(data)
-	}
 	if err != nil {
 		l.errs = append(l.errs, fmt.Errorf("%s %s: %w", key, file.Value, err))
 	}
-	for _, e := range entries {
-		s := Setting{Key: e.key, Value: trim(e.value), Origin: Origin{FromFile, file.Value, e.line}}
-		name, _ := canonicalName(e.key)
+	for _, s := range l.fileSettings(file.Value, textfile.Decode(data)) {
+		name, _ := canonicalName(s.Key)
 		enablesTLS := name == "tls.server.mode" || name == "useTLS"
 		if isTLSKey(name) && !enablesTLS && name != key {
 			l.add(s)
-		} else {
-			l.warn(s, "ignored in this file, as in Apache; set it in broker.conf")
+		} else if l.knows(s.Key) || !l.screenUnknown(s) {
+			l.warn(s.withoutValue(), "ignored in this file, as in Apache; set it in broker.conf")
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"peregrine/internal/textfile"
 )
 
 // FileKind is a kind of configuration file that a set-up may provide and forget to name.
@@ -86,7 +88,7 @@ func readProvided(path string) []byte {
 	if err != nil || !info.Mode().IsRegular() || info.Size() > providedBytesMax {
 		return nil
 	}
-	data, err := os.ReadFile(path)
+	data, err := textfile.Read(path)
 	if err != nil {
 		// Return placeholder content for an unreadable file, so that the file can still be
 		// recognized by its name.

@@ -85,8 +85,8 @@ func (l *loader) readBrokerVariables(env func(string) string) {
 	}
 	// A master's id is always 0, so any other one asks for a slave, unless the role is elected.
 	id := l.settings["brokerId"]
-	isElected := strings.EqualFold(l.settings["enableControllerMode"].Value, "true") ||
-		strings.EqualFold(l.settings["enableDLegerCommitLog"].Value, "true")
+	isElected := switchValue(l.settings["enableControllerMode"].Value) == "true" ||
+		switchValue(l.settings["enableDLegerCommitLog"].Value) == "true"
 	if id.Origin.Rank == FromEnv && id.Value != "0" && !isElected {
 		l.addVariable("brokerRole", Slave, id.Origin.Name)
 	}

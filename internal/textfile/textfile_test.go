@@ -32,6 +32,8 @@ type account struct {
 	Admin bool
 }
 
+const strayCharacter = "found character that cannot start a key or value; indent with spaces, and quote a text that begins with a sign"
+
 var invalidYAML = map[string]string{
 	"name: a\n# \xd5\xcb\xba\xc5\nkey: hunter2": "line 2: the line is not UTF-8, or has a control character; save the file as UTF-8",
 	"name: a\n\nkey: hunter2\x00":               "line 3: the line is not UTF-8, or has a control character; save the file as UTF-8",
@@ -40,8 +42,8 @@ var invalidYAML = map[string]string{
 	"name: a\nkey: *hunter2":                    "line 2: a value that begins with * needs quotes",
 	"name: a\nadmin: hunter2":                   "line 2: this kind of value does not belong here",
 	"name: a\nhunter2: b":                       "line 2: this key is unknown",
-	"name: a\nkey: @hunter2":                    "line 2: found character that cannot start any token",
-	"key: @hunter2":                             "line 1: found character that cannot start any token",
+	"name: a\nkey: @hunter2":                    "line 2: " + strayCharacter,
+	"key: @hunter2":                             "line 1: " + strayCharacter,
 }
 
 func TestInvalidYAMLGetsItsLineAndCauseButNoSecret(t *testing.T) {
