@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -118,7 +117,7 @@ func readProxyStartup(path string) (file proxyStartup) {
 		file.BrokerConfigPath = filepath.Join(conf, "broker.conf")
 	}
 	data, _ := os.ReadFile(cmp.Or(path, config.Getenv("PEREGRINE_PROXY_CONFIG"), filepath.Join(conf, "rmq-proxy.json")))
-	_ = json.Unmarshal(data, &file)
+	_ = config.UnmarshalProxyFile(data, &file)
 	return file
 }
 

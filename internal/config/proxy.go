@@ -10,9 +10,14 @@ import (
 	"net"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/tailscale/hujson"
+
+	"peregrine/internal/textfile"
 )
 
 // proxyKeys maps the settings of Apache RocketMQ's proxy (ProxyConfig, AuthConfig) to ours,
@@ -64,7 +69,7 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 	var settings map[string]json.RawMessage
 	data, err := readFile(path)
 	if err == nil {
-		err = json.Unmarshal(data, &settings)
+		err = UnmarshalProxyFile(data, &settings)
 	}
 	if err != nil {
 		l.errs = append(l.errs, fmt.Errorf("proxy configuration file %s: %w", path, err))
@@ -99,6 +104,20 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 	}
 }
 
+// UnmarshalProxyFile is json.Unmarshal for an rmq-proxy.json. Like Apache's proxy, it accepts a
+// byte order mark, comments and a comma after the last item. A syntax error names its line.
+func UnmarshalProxyFile(data []byte, v any) error {
+	text, err := hujson.Standardize(append(textfile.Decode(data), '\n')) // a comment must end with a line end
+	if err != nil {
+		// The library quotes an invalid value, which may be a secret.
+		return errors.New(invalidLiteral.ReplaceAllString(strings.TrimPrefix(err.Error(), "hujson: "), "expected a number, true, false or "+
+			`a text in double quotes, with \\ for a backslash`))
+	}
+	return json.Unmarshal(text, v)
+}
+
+var invalidLiteral = regexp.MustCompile(`(?s)invalid literal.*`)
+
 // proxyValues returns the settings of rmq-proxy.json as text. null is the same as no setting.
 func proxyValues(settings map[string]json.RawMessage) map[string]string {
 	values := map[string]string{}
@@ -116,10 +135,10 @@ func proxyValues(settings map[string]json.RawMessage) map[string]string {
 // appliesFromProxy reports whether a setting of rmq-proxy.json becomes that of our key. Apache's
 // proxy and broker each have their own value, so the proxy's must not undo what broker.conf says.
 func (l *loader) appliesFromProxy(s Setting, key string, values map[string]string) bool {
-	isOn := func(name string) bool { return strings.EqualFold(values[name], "true") }
+	isOn := func(name string) bool { return switchValue(values[name]) == "true" }
 	switch s.Key {
 	case "authenticationEnabled", "authorizationEnabled":
-		return !strings.EqualFold(s.Value, "false")
+		return switchValue(s.Value) != "false"
 	case "enableACL":
 		// Guides to ACL 2.0 keep this switch of ACL 1.0, which Apache RocketMQ 5.5.0 ignores.
 		// Such a setup has no plain_acl.yml, or only the example with its well-known passwords.
@@ -127,7 +146,7 @@ func (l *loader) appliesFromProxy(s Setting, key string, values map[string]strin
 			l.warn(s, "ignored, because ACL 2.0 is switched on; to enforce plain_acl.yml too, set aclEnable in broker.conf")
 			return false
 		}
-		return !strings.EqualFold(s.Value, "false")
+		return switchValue(s.Value) != "false"
 	case "initAuthenticationUser", "innerClientAuthenticationCredentials":
 		// The broker's own value wins. Apache's proxy creates no users, so the credentials in its
 		// file are those of a user that the broker already has.

@@ -6,6 +6,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func TestProxyCommandLineOfApache(t *testing.T) {
@@ -157,5 +159,31 @@ func TestTheLongerChannelExpiredTimeoutApplies(t *testing.T) {
 		equal(t, fmt.Sprint("the time with ", files), c.ChannelExpiredTimeout, test.want)
 		warns := strings.Contains(lines(report.Lines()), "the broker's time is longer")
 		equal(t, fmt.Sprint("a warning with ", files), warns, test.want != test.ofProxy)
+	}
+}
+
+func TestProxyFileAsPeopleSaveIt(t *testing.T) {
+	load := func(proxy string) (*Config, Report, error) {
+		return Cmdline.Load(strings.Fields("-c broker.conf -pc rmq-proxy.json"), noEnv,
+			filesOf(map[string]string{"broker.conf": "authenticationEnabled=true", "rmq-proxy.json": proxy}))
+	}
+	const text = "{\r\n  // 端口\r\n  \"grpcServerPort\": 18081, /* \"x\" */\r\n  \"authenticationEnabled\": 0,\r\n} // end"
+	files := testutil.WithByteOrderMarks(text)
+	files["no mark"] = text
+	for encoding, file := range files {
+		c, _, err := load(file)
+		if err != nil {
+			t.Fatalf("%s: %v", encoding, err)
+		}
+		equal(t, encoding+": port", c.GRPCListen, "18081")
+		equal(t, encoding+": the broker's authentication", c.AuthenticationEnabled, true)
+	}
+	for line, cause := range map[string]string{
+		`"tlsKeyPassword": hunter2`: "a text in double quotes", `"tlsKeyPassword": "hunter2\x"`: `\\ for a backslash`,
+		`"a": 1 "b": 2`: "expecting ','", "// \xb6\xcb\xbf\xda": "invalid UTF-8 in comment",
+	} {
+		_, _, err := load("{\n" + line + "\n}")
+		testutil.Contains(t, line, fmt.Sprint(err), "rmq-proxy.json: line 2", cause)
+		equal(t, line+": the error has the secret", strings.Contains(fmt.Sprint(err), "hunter2"), false)
 	}
 }
