@@ -92,7 +92,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 		return err
 	}
 	b.writes.Quotas = b.quotas
-	b.locks = locks.New(locks.Options{ReleaseOnClose: cfg.ReleaseLocksOnClose, Ledgers: b.ledgers})
+	b.locks = locks.New(locks.Options{ReleaseOnClose: cfg.ReleaseLocksOnClose, LiveTime: message.Millis(cfg.LockTTL), Ledgers: b.ledgers})
 	err = b.locks.Replicate(b.state, statefile.New(b.fs, b.statePath("queueLocks.json"), b.logger), cfg.EnableControllerMode)
 	if err != nil {
 		return err

@@ -62,7 +62,7 @@ type registration struct {
 
 func (n *Node) newRegistration() *registration {
 	r := &registration{live: n.live, started: n.cfg, embedded: n.namesrv, identity: namesrv.Embedded{
-		Cluster: n.cfg.BrokerClusterName, Broker: n.cfg.BrokerName, ID: n.cfg.BrokerId, Addr: n.addr,
+		Cluster: n.cfg.BrokerClusterName, Broker: n.cfg.BrokerName, ID: n.cfg.BrokerId, Addr: n.addr, Zone: n.cfg.Zone,
 		HAAddr: net.JoinHostPort(n.cfg.BrokerIP2, strconv.Itoa(n.cfg.HAPort())), Elected: n.cfg.EnableControllerMode,
 	}}
 	ownHosts := []string{"127.0.0.1"}
@@ -71,7 +71,8 @@ func (n *Node) newRegistration() *registration {
 	}
 	id := &r.identity
 	r.Registrar = registrar.New(registrar.Options{
-		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Logger: n.logger, Security: n.security.ForNodes(),
+		Cluster: id.Cluster, Broker: id.Broker, Addr: id.Addr, HAAddr: id.HAAddr, Zone: id.Zone, Logger: n.logger,
+		Security:  n.security.ForNodes(),
 		Topics:    func() ([]wire.TopicConfig, wire.DataVersion) { return r.broker.Load().Topics() },
 		IsServing: r.isServing, OwnHosts: ownHosts,
 	})

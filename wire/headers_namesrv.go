@@ -27,16 +27,16 @@ type GetKVListByNamespaceRequestHeader struct {
 
 // RegisterBrokerRequestHeader is the header of REGISTER_BROKER (103).
 type RegisterBrokerRequestHeader struct {
-	BrokerName             string  `wire:"brokerName,required"`
-	BrokerAddr             string  `wire:"brokerAddr,required"`
-	ClusterName            string  `wire:"clusterName,required"`
-	HAServerAddr           string  `wire:"haServerAddr"`
-	BrokerID               int64   `wire:"brokerId,required"` // 0 = master
-	HeartbeatTimeoutMillis *int64  `wire:"heartbeatTimeoutMillis"`
-	EnableActingMaster     *bool   `wire:"enableActingMaster"`
-	Compressed             bool    `wire:"compressed"`
-	BodyCRC32              int32   `wire:"bodyCrc32"` // of the body as sent; 0: do not check
-	ZoneName               *string `wire:"__ZONE_NAME"`
+	BrokerName             string `wire:"brokerName,required"`
+	BrokerAddr             string `wire:"brokerAddr,required"`
+	ClusterName            string `wire:"clusterName,required"`
+	HAServerAddr           string `wire:"haServerAddr"`
+	BrokerID               int64  `wire:"brokerId,required"` // 0 = master
+	HeartbeatTimeoutMillis *int64 `wire:"heartbeatTimeoutMillis"`
+	EnableActingMaster     *bool  `wire:"enableActingMaster"`
+	Compressed             bool   `wire:"compressed"`
+	BodyCRC32              int32  `wire:"bodyCrc32"` // of the body as sent; 0: do not check
+	ZoneName               string `wire:"__ZONE_NAME,omitempty"`
 
 	// These are peregrine's additions. With Complete, the body has all topics of a serving master
 	// from the name From up to the name Before, which is left out. An empty bound means none. The

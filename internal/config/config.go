@@ -26,6 +26,10 @@ type Config struct {
 	hostName string
 	// ownHost is this node's entry in peregrine.hosts, or "".
 	ownHost string
+	// LockTTL is the system property rocketmq.broker.rebalance.lockMaxLiveTime in ms, or 0.
+	LockTTL int64
+	// Zone is the variable ROCKETMQ_ZONE. A client in zone mode gets only the brokers of its zone.
+	Zone string
 	// ProducerRules is nil except in a separate proxy that sets any of them.
 	ProducerRules *ProducerRules
 }

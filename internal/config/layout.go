@@ -81,7 +81,7 @@ var javaVariables = []string{"JAVA_OPTS", "JAVA_TOOL_OPTIONS", "JAVA_OPT", "JAVA
 // variableProperties maps variables to the system properties that override them in Apache.
 var variableProperties = map[string]string{
 	"HOME": "user.home", namesrvEnv: "rocketmq.namesrv.addr", "ROCKETMQ_HOME": "rocketmq.home.dir",
-	"PEREGRINE_PROXY_CONFIG": "com.rocketmq.proxy.configPath",
+	"PEREGRINE_PROXY_CONFIG": "com.rocketmq.proxy.configPath", "RMQ_PROXY_HOME": "RMQ_PROXY_HOME", "ROCKETMQ_ZONE": "rocketmq.zone",
 }
 
 // JavaProperties returns the -DNAME=VALUE options in JAVA_OPT and its like, by name. It is empty
@@ -113,26 +113,51 @@ func overridingProperty(variable string) string {
 	return JavaProperties(os.Getenv)[name].Value
 }
 
-// readJavaProperties adds the TLS settings, which Apache takes only as system properties, and
-// reports the properties that have no effect. Files override them, as in TlsHelper.
-func (l *loader) readJavaProperties(env func(string) string) {
+// propertyDifferences are the system properties that someone may miss, and that cannot apply.
+var propertyDifferences = []difference{
+	{"com.rocketmq.remoting.frameMaxLength", "a frame has at most 16 MiB; maxMessageSize limits a message within that"},
+	{"rocketmq.zone.mode", "a server uses the brokers of all zones; set this option in the clients, or give each zone its own namesrvAddr"},
+	{"rocketmq.serialize.type", "a response has the format of its request, and no key changes that"},
+	{"com.rocketmq.socks.proxy.config", "connections to other servers never use a SOCKS proxy, and no key changes that"},
+	{"user.timezone", "deleteWhen and the log follow the time zone of the machine; set the variable TZ"},
+}
+
+// readJavaProperties adds the settings that Apache takes as system properties, and reports the
+// properties that have no effect. It returns Config.LockTTL. Call it after the files, which
+// override a property unless the property wins in Apache too.
+func (l *loader) readJavaProperties(env func(string) string) (lockTTL int64) {
 	properties := JavaProperties(env)
 	for _, name := range variableProperties {
 		delete(properties, name) // Getenv applies them
 	}
 	for _, name := range slices.Sorted(maps.Keys(properties)) {
 		s := properties[name]
-		switch {
+		key, _ := strings.CutPrefix(name, "rocketmq.broker.")
+		isRatio := key != name && (key == "diskSpaceWarningLevelRatio" || key == "diskSpaceCleanForciblyRatio")
+		switch number, _ := strconv.ParseFloat(s.Value, 64); {
 		case isTLSKey(name):
 			l.add(s)
 		case addressServerProperties[name] != "":
-			s.Key = addressServerProperties[name]
-			l.add(s)
-		case name == "user.timezone":
-			l.warn(s, "has no effect; set the variable TZ")
-		default:
+			l.add(Setting{Key: addressServerProperties[name], Value: s.Value, Origin: s.Origin})
+		case name == "rocketmq.acl.plain.file":
+			l.add(Setting{Key: "peregrine.aclFile", Value: filepath.Join(env("ROCKETMQ_HOME"), s.Value), Origin: s.Origin})
+		case isRatio && number > 0:
+			// The key is in per cent. As in Apache, the property wins over the file.
+			l.add(Setting{Key: key, Value: strconv.FormatFloat(number*100, 'f', 0, 64), Origin: Origin{FromEnv, s.Origin.Name, 0}})
+		case key == "rebalance.lockMaxLiveTime" && number >= 1:
+			lockTTL = int64(min(number, 1<<53))
+		case isRatio, key == "rebalance.lockMaxLiveTime":
+			l.fail(s, "expected a number above 0")
+		case key == "multiPathSplitter" && s.Value != "":
+			for _, list := range []string{"storePathCommitLog", "readOnlyCommitLogStorePaths", "storePathDLedgerCommitLog"} {
+				if dirs, isSet := l.settings[list]; isSet {
+					l.settings[list] = Setting{Key: list, Value: strings.ReplaceAll(dirs.Value, s.Value, ","), Origin: dirs.Origin}
+				}
+			}
+		case !l.warnOfDifference(propertyDifferences, s):
 			// Hide the value in the warning, because it may be a secret.
-			l.warn(s.withoutValue(), "has no effect; if it has a key, set that in the configuration file")
+			l.warn(s.withoutValue(), "has no effect without a JVM, Netty or Logback; docs/reference/image.md has the closest keys")
 		}
 	}
+	return lockTTL
 }

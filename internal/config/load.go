@@ -87,11 +87,13 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 		l.readProxyFile(l.report.ProxyFile, readFile)
 	}
 	l.readBrokerVariables(env)
-	l.readJavaProperties(env)
+	lockTTL := l.readJavaProperties(env)
 	l.readTLSFile(readFile)
 	ownHost := l.deriveFromHosts(args.HostPosition, ThisMachine())
 	c := l.build()
 	c.ownHost = ownHost
+	c.LockTTL = lockTTL
+	c.Zone = env("ROCKETMQ_ZONE")
 	if c.Dev {
 		l.applyDevDefaults(c, env)
 	}

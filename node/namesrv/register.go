@@ -1,7 +1,6 @@
 package namesrv
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -14,8 +13,8 @@ import (
 
 // Embedded identifies the broker running in this process.
 type Embedded struct {
-	Cluster, Broker, Addr, HAAddr string
-	ID                            int64
+	Cluster, Broker, Addr, HAAddr, Zone string
+	ID                                  int64
 	// Elected is set in controller mode, where another broker can take over id 0.
 	Elected bool
 	// IsServing means that the broker is a master whose table of topics is up to date. Its broker
@@ -141,7 +140,7 @@ func (s *Server) renewEmbedded(topics []wire.TopicConfig, renewed message.Millis
 	s.successorDue = 0
 	acting := false
 	r := &registration{cluster: e.Cluster, broker: e.Broker, addr: e.Addr, haAddr: e.HAAddr, id: e.ID, actingMaster: &acting,
-		topics: topics, version: e.version, elected: e.elected}
+		topics: topics, version: e.version, elected: e.elected, zone: e.Zone}
 	if e.IsServing && e.ID == 0 {
 		r.isCompleteFor = allTopics
 	}
@@ -256,8 +255,7 @@ func (s *Server) remoteBytes() int64 {
 }
 
 func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wire.Reply {
-	zone := *cmp.Or(h.ZoneName, new(""))
-	for _, name := range []string{h.BrokerName, h.BrokerAddr, h.ClusterName, h.HAServerAddr, zone} {
+	for _, name := range []string{h.BrokerName, h.BrokerAddr, h.ClusterName, h.HAServerAddr, h.ZoneName} {
 		if len(name) > nameBytesMax {
 			return errNameTooLong
 		}
@@ -270,8 +268,9 @@ func (s *Server) registerBroker(c *call, h wire.RegisterBrokerRequestHeader) wir
 	if err != nil {
 		return failure(wire.ResponseSystemError, "Failed to decode RegisterBrokerBody: "+err.Error())
 	}
-	r := registration{cluster: h.ClusterName, broker: h.BrokerName, addr: h.BrokerAddr, haAddr: h.HAServerAddr, id: h.BrokerID, zone: zone,
-		actingMaster: h.EnableActingMaster, timeout: brokerExpiry, conn: c.conn, version: body.TopicConfigSerializeWrapper.DataVersion}
+	r := registration{cluster: h.ClusterName, broker: h.BrokerName, addr: h.BrokerAddr, haAddr: h.HAServerAddr, id: h.BrokerID,
+		zone: h.ZoneName, actingMaster: h.EnableActingMaster, timeout: brokerExpiry, conn: c.conn,
+		version: body.TopicConfigSerializeWrapper.DataVersion}
 	if h.Complete && h.BrokerID == 0 {
 		r.isCompleteFor = func(topic string) bool { return topic >= h.From && (h.Before == "" || topic < h.Before) }
 	}

@@ -3,7 +3,7 @@ package locks
 import "peregrine/internal/message"
 
 const (
-	// LiveTime is the lifetime of a lock after its last renewal, in ms
+	// LiveTime is the default lifetime of a lock after its last renewal, in ms
 	// (rocketmq.broker.rebalance.lockMaxLiveTime). Clients renew every 20 s and trust a lock for 30
 	// s.
 	LiveTime message.Millis = 60_000

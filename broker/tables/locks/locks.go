@@ -9,6 +9,7 @@
 package locks
 
 import (
+	"cmp"
 	"container/list"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,7 @@ type Options struct {
 	// ReleaseOnClose frees the locks of a connection when that closes. The queues of a crashed
 	// consumer move at once, but so do those of a live one whose connection was reset.
 	ReleaseOnClose bool
+	LiveTime       message.Millis  // 0 for the constant LiveTime
 	Ledgers        *budget.Ledgers // optional
 }
 
@@ -37,6 +39,7 @@ type Table struct {
 	log         *statelog.Log // nil without Replicate
 	file        *statefile.File
 	mayFailOver bool
+	liveTime    message.Millis
 
 	mu             sync.Mutex // guards the fields below
 	releaseOnClose bool
@@ -79,11 +82,11 @@ type holder struct {
 
 // New returns an empty table.
 func New(o Options) *Table {
-	return &Table{releaseOnClose: o.ReleaseOnClose, memory: o.Ledgers.Open(budget.Locks),
+	return &Table{releaseOnClose: o.ReleaseOnClose, liveTime: cmp.Or(o.LiveTime, LiveTime), memory: o.Ledgers.Open(budget.Locks),
 		locks: make(map[lockKey]*entry), held: make(map[clients.ConnID]*holder)}
 }
 
-func (l *lock) expired(now message.Millis) bool { return now-l.last > LiveTime }
+func (t *Table) expired(e *entry, now message.Millis) bool { return now-e.last > t.liveTime }
 
 func (e *entry) size() int64 {
 	return int64(lockBytes + len(e.client) + len(e.key.group) + len(e.key.queue.Topic) + len(e.key.queue.BrokerName))
@@ -112,7 +115,7 @@ func (t *Table) Lock(
 			added -= had.size()
 		}
 		renewal := had != nil && had.client == client
-		available := renewal || ((had == nil || had.expired(now)) && len(t.unlogged) < unloggedMax)
+		available := renewal || ((had == nil || t.expired(had, now)) && len(t.unlogged) < unloggedMax)
 		fits := t.memory.Fits(by, added) && (by.IsTenant() || t.leavesRoom(conn, added))
 		if available && fits {
 			t.put(e)
@@ -147,7 +150,7 @@ func (t *Table) Owner(group string, queue wire.MessageQueue, now message.Millis)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if e := t.locks[lockKey{group, queue}]; e != nil && !e.expired(now) {
+	if e := t.locks[lockKey{group, queue}]; e != nil && !t.expired(e, now) {
 		return e.client
 	}
 	return ""
@@ -205,7 +208,7 @@ func (t *Table) KeepOnClose() {
 // negation of isLockAllExpired). It never waits for other methods.
 func (t *Table) Held(group string, now message.Millis) bool {
 	g := t.group(group)
-	return g != nil && now-message.Millis(g.last.Load()) <= LiveTime
+	return g != nil && now-message.Millis(g.last.Load()) <= t.liveTime
 }
 
 func (t *Table) group(name string) *groupLocks {
@@ -220,7 +223,7 @@ func (t *Table) Scan(now message.Millis) {
 	defer t.mu.Unlock()
 	for _, e := range t.locks {
 		// Renewals are not logged, so only the master knows what has expired.
-		if e.expired(now) && (t.log == nil || t.log.Leads()) {
+		if t.expired(e, now) && (t.log == nil || t.log.Leads()) {
 			t.remove(e)
 			t.changed(e.key)
 		}

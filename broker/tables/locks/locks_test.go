@@ -215,3 +215,14 @@ func TestGreedyClientLeavesRoomAndKeepsItsLocks(t *testing.T) {
 		t.Errorf("%d granted, %d locks", len(got), len(table.locks))
 	}
 }
+
+func TestALockLivesForTheConfiguredTime(t *testing.T) {
+	const liveTime = 2 * LiveTime
+	table, queues := New(Options{LiveTime: liveTime}), []wire.MessageQueue{queue(0)}
+	table.Lock(account.None, "g", "A", queues, conn(1), 0)
+	table.Scan(liveTime)
+	early, _ := table.Lock(account.None, "g", "B", queues, conn(2), liveTime)
+	testutil.Equal(t, "queues granted before the lock has expired", len(early), 0)
+	late, _ := table.Lock(account.None, "g", "B", queues, conn(2), liveTime+1)
+	testutil.Equal(t, "queues granted afterwards", late, queues)
+}

@@ -55,7 +55,7 @@ type Settings struct {
 
 // Options describe the broker.
 type Options struct {
-	Cluster, Broker, Addr, HAAddr string
+	Cluster, Broker, Addr, HAAddr, Zone string
 	// Topics returns the whole topic table. It may be called while TopicsChanged is running.
 	Topics func() ([]wire.TopicConfig, wire.DataVersion)
 	// IsServing, if set, reports whether Topics is up to date because the broker serves as a

@@ -253,7 +253,7 @@ func (s *session) registerPage(
 	o := &s.r.opts
 	header := wire.RegisterBrokerRequestHeader{
 		ClusterName: o.Cluster, BrokerName: o.Broker, BrokerID: s.id, BrokerAddr: s.listed, HAServerAddr: o.HAAddr,
-		EnableActingMaster: new(false), Complete: scope.Complete, From: scope.From, Before: scope.Before,
+		EnableActingMaster: new(false), Complete: scope.Complete, From: scope.From, Before: scope.Before, ZoneName: o.Zone,
 	}
 	table := &wire.RegisterBrokerBody{TopicConfigSerializeWrapper: wire.TopicConfigSerializeWrapper{DataVersion: version}}
 	for _, config := range topics {
