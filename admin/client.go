@@ -111,6 +111,16 @@ func (c *Client) note(format string, args ...any) {
 	}
 }
 
+// incomplete reports that a result lacks something, as an error with which a command fails after it
+// has printed the rest. A Session gets a note instead, which the page shows above the rest.
+func (c *Client) incomplete(err error) error {
+	if err == nil || !c.inSession() {
+		return err
+	}
+	c.note("%v", err)
+	return nil
+}
+
 // ParseNameServers splits a list such as "a:9876;b". The error satisfies IsUsageError.
 func ParseNameServers(list string) (servers []Server, _ error) {
 	for _, addr := range strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' || r == ' ' }) {

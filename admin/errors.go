@@ -114,8 +114,8 @@ func isFromRocketMQ4(response *wire.Command) bool {
 	return response.Version > 0 && response.Version < wire.VersionV5
 }
 
-// IsMissing reports whether err is about a topic that does not exist.
-func IsMissing(err error) bool { return errors.Is(err, ErrNoTopic) }
+// IsMissing reports whether err is about a topic or a message that does not exist.
+func IsMissing(err error) bool { return errors.Is(err, ErrNoTopic) || errors.Is(err, errNoMessage) }
 
 // IsInvalid reports whether err is about the user's input.
 func IsInvalid(err error) bool {

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// historyGroupsMax bounds the groups in a history, each of which takes six requests.
+	// historyGroupsMax bounds the groups in a Session's history, each of which takes six requests.
 	historyGroupsMax = 100
 	// A history has up to traceEventsMax traces, from bodies of up to traceBytesMax.
 	traceEventsMax, traceBytesMax = 200, 1 << 20
@@ -40,7 +40,8 @@ type Event struct {
 	OffsetID string `json:"offsetId,omitempty"`
 }
 
-// History returns the events by group and time. It notes what it could not look up.
+// History returns the events by group and time. If it could not look something up, it returns the
+// other events; see incomplete.
 func (c *Client) History(ctx context.Context, m MessagePlace) ([]Event, error) {
 	brokers, err := c.Brokers(ctx)
 	if err != nil {
@@ -56,7 +57,7 @@ func (c *Client) History(ctx context.Context, m MessagePlace) ([]Event, error) {
 	}
 	groups = slices.DeleteFunc(groups, IsSystemGroup)
 	slices.Sort(groups)
-	if len(groups) > historyGroupsMax {
+	if len(groups) > historyGroupsMax && c.inSession() {
 		c.note("only the first %d of %d groups are shown", historyGroupsMax, len(groups))
 		groups = groups[:historyGroupsMax]
 	}
@@ -67,7 +68,7 @@ func (c *Client) History(ctx context.Context, m MessagePlace) ([]Event, error) {
 	h.noteGap("the retries that are not yet due", h.addScheduled(ctx, groups))
 	h.noteGap("the traces", h.addTraces(ctx))
 	slices.SortStableFunc(h.events, func(a, b Event) int { return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Time, b.Time)) })
-	return h.events, ctx.Err()
+	return h.events, cmp.Or(ctx.Err(), h.gap)
 }
 
 // historian collects the events of one message.
@@ -76,13 +77,14 @@ type historian struct {
 	message MessagePlace
 	home    Server
 	events  []Event
+	gap     error // the first failure to look something up
 }
 
 func (h *historian) noteGap(what string, err error) {
 	if IsDenied(err) {
 		h.note("you lack the permission to see the whole history for %s", what)
 	} else if err != nil {
-		h.note("cannot look up %s: %v", what, err)
+		h.gap = cmp.Or(h.gap, h.incomplete(fmt.Errorf("cannot look up %s: %w", what, err)))
 	}
 }
 
@@ -233,6 +235,9 @@ func (h *historian) addTraces(ctx context.Context) error {
 	for _, r := range records {
 		body, _ := r.PlainBody(traceBytesMax)
 		traces = appendTraces(traces, string(body), h.message.ID)
+	}
+	if len(traces) >= traceEventsMax {
+		err = fmt.Errorf("only the first %d are shown", traceEventsMax)
 	}
 	h.events = append(h.events, traces...)
 	return cmp.Or(err, queryErr)

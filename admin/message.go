@@ -26,6 +26,7 @@ const (
 
 var (
 	errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
+	errNoMessage       = errors.New("no message")
 	errMoreMessages    = errors.New("there are more messages than one search can hold; give a shorter time range with --from and --to")
 )
 
@@ -154,8 +155,11 @@ func (c *Client) viewMessage(ctx context.Context, b Server, topic, offsetID stri
 	return r, nil
 }
 
-// FindByID returns the messages with an id. An offset id and a producer's id look alike, so it
-// first tries id as an offset id, and then searches the index for it.
+// NotFoundHint explains why a search by key or id may find nothing.
+const NotFoundHint = "the message may have expired, or not be due or indexed yet"
+
+// FindByID returns the messages with an id. There is at least one. An offset id and a producer's id
+// look alike, so it first tries id as an offset id, and then searches the index for it.
 func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, error) {
 	route, err := c.Route(ctx, topic)
 	if err != nil {
@@ -169,6 +173,8 @@ func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, err
 	if len(records) > 0 && (errors.Is(err, errIndexIncomplete) || errors.Is(err, errMoreMessages)) {
 		c.note("warning: there may be more copies of the message than these %d", len(records))
 		return records, nil
+	} else if err == nil && len(records) == 0 {
+		err = fmt.Errorf("topic %s has %w with the id %.255q; %s", topic, errNoMessage, id, NotFoundHint)
 	}
 	return records, err
 }

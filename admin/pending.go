@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
 	"peregrine/wire"
@@ -15,7 +16,8 @@ type PendingMessage struct {
 }
 
 // Pending sends LIST_TIMERS or LIST_TRANSACTIONS to all masters, and returns the first count
-// messages. topic may be empty.
+// messages. topic may be empty. If a broker has given up early, it also reports that; see
+// incomplete.
 func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic string, count int32) ([]PendingMessage, error) {
 	brokers, err := c.Brokers(ctx)
 	if err != nil {
@@ -29,6 +31,9 @@ func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic strin
 	more := false
 	for i, list := range lists {
 		more = more || list.More
+		if list.More && len(list.Messages) < int(count) {
+			err = fmt.Errorf("%s has stopped searching at a limit on its work, so later messages may be missing", brokers[i].Name)
+		}
 		for _, m := range list.Messages {
 			all = append(all, PendingMessage{brokers[i].Name, m})
 		}
@@ -37,5 +42,5 @@ func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic strin
 	if more || len(all) > int(count) {
 		c.note("the list ends at a limit; there may be more")
 	}
-	return all[:min(len(all), int(count))], nil
+	return all[:min(len(all), int(count))], c.incomplete(err)
 }

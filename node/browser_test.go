@@ -271,6 +271,13 @@ func TestMessagesAndLiteTopicsInBrowser(t *testing.T) {
 	b.Click("Newest", "20 messages")
 	b.Type("[name=since]", "2020-02-31 08:00")
 	b.Click("Find", `invalid time "2020-02-31 08:00"`)
+	b.Choose("select", "newest")
+	for range 3 {
+		s.sendCompressed("orders", 1, make([]byte, 9<<20))
+		s.sendCompressed("orders", 1, make([]byte, 9<<20))
+	}
+	b.Type("[name=text]", "absent")
+	b.Click("Find", "The search is not finished")
 	b.Choose("select", "from")
 	b.Type("[name=from]", "2027-02-31")
 	b.Click("Find", "invalid start")

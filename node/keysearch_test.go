@@ -106,3 +106,16 @@ func TestASearchByKeyReturnsLargeMessages(t *testing.T) {
 	testutil.Equal(t, "the command's offsets", s.run("message key T k --template {{.offset}}"), "0\n1\n2\n3\n4\n5\n6\n7\n8\n")
 	testutil.Equal(t, "the messages in the console", len(s.pageThrough("topic=T&key=k", false)), 9)
 }
+
+func TestTheHistoryOfTheCommandHasAllGroups(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	id := s.send("T", 0, "m")
+	for n := range 120 {
+		s.createGroup(fmt.Sprint("g", n))
+		s.commit(fmt.Sprint("g", n), "T", 0, 1)
+	}
+	s.awaitCommand("message history T "+id, "g99 ")
+	testutil.Equal(t, "the groups that have passed the message", strings.Count(s.run("message history T "+id), "passed"), 120)
+	testutil.Contains(t, "an unknown id", s.api("messages?topic=T&id=GONE", "text"), "404 topic T has no message with the id")
+}

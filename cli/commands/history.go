@@ -2,7 +2,6 @@ package commands
 
 import (
 	"context"
-	"fmt"
 
 	"peregrine/admin"
 	"peregrine/internal/output"
@@ -12,9 +11,6 @@ func (a *app) messageHistory(ctx context.Context, args []string) error {
 	records, err := a.FindByID(ctx, args[0], args[1])
 	if err != nil {
 		return err
-	}
-	if len(records) == 0 {
-		return a.printFound(nil, fmt.Sprintf("topic %s has no message with the id %q", args[0], args[1]))
 	}
 	if len(records) > 1 {
 		a.note("%d messages have this id; this is the history of the first, so pass an offset id (offsetMsgId) to select another",
@@ -28,7 +24,7 @@ func (a *app) messageHistory(ctx context.Context, args []string) error {
 		a.out.Row(e, e.Group, e.Kind, output.Time(e.Time), e.Detail)
 	}
 	if err == nil && len(events) == 0 && !a.json {
-		a.note("no group consumes topic %s", m.Topic)
+		a.note("found no group that consumes topic %s", m.Topic)
 	}
 	return err
 }

@@ -40,30 +40,26 @@ func (a *app) messagesByKey(ctx context.Context, args []string, from, to string)
 		return err
 	}
 	records, err := a.QueryAll(ctx, route, q)
+	a.printDetails(records)
 	if err = cmp.Or(err, a.CheckComplete(ctx)); err != nil {
-		a.printDetails(records)
 		return fmt.Errorf("the result is incomplete: %w", err)
+	} else if len(records) == 0 {
+		return fmt.Errorf("topic %s has no message with the key %q; %s", args[0], args[1], admin.NotFoundHint)
 	}
-	return a.printFound(records, fmt.Sprintf("topic %s has no message with the key %q", args[0], args[1]))
+	return nil
 }
 
 func (a *app) messagesByID(ctx context.Context, args []string) error {
 	records, err := a.FindByID(ctx, args[0], args[1])
-	if err != nil {
-		return err
-	}
-	return a.printFound(records, fmt.Sprintf("topic %s has no message with the id %q", args[0], args[1]))
+	a.printDetails(records)
+	return err
 }
 
 func (a *app) redeliverMessage(ctx context.Context, args []string) error {
-	topic, id := args[0], args[1]
-	group := args[2]
-	records, err := a.FindByID(ctx, topic, id)
+	id, group := args[1], args[2]
+	records, err := a.FindByID(ctx, args[0], id)
 	if err != nil {
 		return err
-	}
-	if len(records) == 0 {
-		return a.printFound(nil, fmt.Sprintf("topic %s has no message with the id %q", topic, id))
 	}
 	if err := a.confirm("deliver message %s to group %s again", id, group); err != nil {
 		return err
@@ -73,14 +69,6 @@ func (a *app) redeliverMessage(ctx context.Context, args []string) error {
 	m := records[len(records)-1]
 	err = a.Redeliver(ctx, group, m)
 	return a.doneUnless(err, "redelivered", "message", id, []admin.Server{m.Broker})
-}
-
-func (a *app) printFound(records []*admin.Record, missing string) error {
-	if len(records) == 0 {
-		return fmt.Errorf("%s; the message may have expired, or not be due or indexed yet", missing)
-	}
-	a.printDetails(records)
-	return nil
 }
 
 func (a *app) messageByOffset(ctx context.Context, args []string) error {

@@ -41,3 +41,22 @@ func TestAnIncompleteSearchByKeyFails(t *testing.T) {
 		testutil.Contains(t, "the error", stderr, want)
 	}
 }
+
+func TestAHistoryWithAGapFails(t *testing.T) {
+	record := admintest.Encode(message.Record{Topic: []byte("T"), Properties: []byte("UNIQ_KEY\x01ID")})
+	s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{
+		wire.RequestQueryMessage:           {Body: record},
+		wire.RequestQueryTopicConsumeByWho: {Body: []byte(`{"groupList":["G"]}`)},
+		wire.RequestGetConsumeStats:        {Code: wire.ResponseSystemError, Remark: "broken"},
+	})
+	expectFailure(t, "message history T ID"+flagsFor(s), exit.Failed, "cannot look up group G")
+}
+
+// A broker that has given up its search must not pass for one without timers.
+func TestAListOfTimersThatEndedEarlyFails(t *testing.T) {
+	s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{wire.RequestListTimers: {Body: []byte(`{"more":true}`)}})
+	stderr, code := execute("message timers T"+flagsFor(s), "", new(strings.Builder))
+	testutil.Equal(t, "the exit code", code, exit.Failed)
+	testutil.Contains(t, "the error", stderr, "has stopped searching")
+	testutil.Equal(t, "a claim that there are none", strings.Contains(stderr, "found no"), false)
+}

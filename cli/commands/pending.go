@@ -18,16 +18,15 @@ func (a *app) pendingCommand(name, what string, code wire.RequestCode, columns .
 			return admin.Usagef("--count must be from 1 to %d", wire.PendingMax)
 		}
 		list, err := a.Pending(ctx, code, cmp.Or(args...), count)
-		if err != nil {
-			return err
-		}
 		a.out.Table(columns...)
 		for _, m := range list {
 			cells := []any{output.Time(m.Time), m.Broker, m.Topic, m.ID, m.ProducerGroup}
 			a.out.Row(m, cells[:len(columns)]...)
 		}
-		a.noteIfNone(len(list), "found no %s", what)
-		return nil
+		if err == nil {
+			a.noteIfNone(len(list), "found no %s", what)
+		}
+		return err
 	})
 	cmd.Flags().Int32VarP(&count, "count", "c", 100, "list only the first `N` messages")
 	return cmd

@@ -214,9 +214,6 @@ func (r *changeRun) redeliver(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if len(records) == 0 {
-		return notFound("topic %s has no message with the id %.255q; it may have expired", r.Topic, r.ID)
-	}
 	if err := r.confirm(fmt.Sprintf("deliver message %.255s again, only to group %s", r.ID, r.Group)); err != nil {
 		return err
 	}

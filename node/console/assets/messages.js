@@ -91,7 +91,9 @@ async function results(query) {
         query.key && [muted("newest first"), turn("Older", found.hasOlder, {before: found.older}), turn("Newest", query.before)],
       ].flat(),
       found.notes?.map(text => el("p.warning", text)),
-      found.items.length > 0 ? found.items.map((m, i) => item(m, i === 0 && Boolean(!isSearch || query.queue))) : el("p.note", "No message was found."));
+      found.items.length > 0 ? found.items.map((m, i) => item(m, i === 0 && Boolean(!isSearch || query.queue)))
+        : el("p.note", found.incomplete ? "The search is not finished, and has found nothing so far."
+          : "No message was found. One that waits for its time or its transaction is not in its topic yet."));
   } catch (error) {
     const hasNone = error.status === 404 && query.topic?.startsWith(deadLetterPrefix); // the first letter creates the topic
     return el("section.card", hasNone ? el("p.note", "The group has no dead letters.") : el("p.note.bad", error.message));

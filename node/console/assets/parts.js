@@ -119,7 +119,7 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
       }));
     }));
     const remark = page.leftOut ? `The lag of ${format.count(page.leftOut)} subscriptions is missing: there are too many.`
-      : page.total > 0 ? "" : query.q ? "Nothing matches the filter." : empty;
+      : page.total > 0 || page.notes ? "" : query.q ? "Nothing matches the filter." : empty;
     set(note, {className: "note", textContent: remark, hidden: !remark});
     patch(warnings, (page.notes ?? []).map(text => el("p.warning", text)));
     range.textContent = `${page.offset + 1}–${page.offset + page.items.length} of ${format.count(page.total)}`;
