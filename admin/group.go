@@ -102,9 +102,8 @@ type QueueLag struct {
 // Lag returns a group's progress, by topic, broker and queue.
 func (c *Client) Lag(ctx context.Context, brokers []Server, group string) (rows []QueueLag, err error) {
 	for _, b := range brokers {
-		var stats wire.ConsumeStats
-		h := wire.GetConsumeStatsRequestHeader{ConsumerGroup: group, Deliverable: true}
-		if err := c.Get(ctx, b, wire.RequestGetConsumeStats, h, &stats); err != nil {
+		stats, err := c.ConsumeStats(ctx, []Server{b}, wire.GetConsumeStatsRequestHeader{ConsumerGroup: group, Deliverable: true})
+		if err != nil {
 			return nil, err
 		}
 		for mq, o := range stats.OffsetTable {

@@ -75,9 +75,6 @@ func (c *Client) query(ctx context.Context, b Server, q KeyQuery) (found []*Reco
 		if err != nil {
 			return found, err
 		}
-		if code := wire.ResponseCode(response.Code); code != wire.ResponseSuccess && code != wire.ResponseQueryNotFound {
-			return found, rejectionOf(b, response)
-		}
 		records, err := parseRecords(b, response.Body)
 		for _, r := range slices.Backward(records) {
 			if int64(r.PhyOffset) < page.Before && isMatch(&q, r) {
@@ -87,7 +84,9 @@ func (c *Client) query(ctx context.Context, b Server, q KeyQuery) (found []*Reco
 		held += len(response.Body)
 
 		isCut := string(response.Remark) == wire.RemarkQueryLimit
-		switch {
+		switch code := wire.ResponseCode(response.Code); {
+		case code != wire.ResponseSuccess && code != wire.ResponseQueryNotFound:
+			return found, rejectionOf(b, response)
 		case len(records) == 0, incomplete != nil:
 			return found, cmp.Or(err, incomplete)
 		case len(response.Remark) > 0 && !isCut:
@@ -128,9 +127,7 @@ func (c *Client) awaitIndex(ctx context.Context, b Server, request client.Reques
 // means that others may be missing; it comes with the messages that were found.
 func (c *Client) QueryAll(ctx context.Context, route []Placement, q KeyQuery) ([]*Record, error) {
 	lists, err := Each(route, func(p Placement) ([]*Record, error) { return c.query(ctx, p.Broker, q) })
-	records := slices.Concat(lists...)
-	slices.SortFunc(records, compareStored)
-	return records, err
+	return slices.SortedFunc(slices.Values(slices.Concat(lists...)), compareStored), err
 }
 
 // viewMessage returns the record that has an offset id on b, or nil if there is none.

@@ -236,9 +236,8 @@ func AttributeDifference(from, to map[string]string) (list []string) {
 // TopicUpdate is a change of a topic's settings that has been checked, but not yet made.
 type TopicUpdate struct {
 	Brokers []Server // that have the topic
-	Shrinks bool     // consumers will no longer read some of its queues
-	// ShortensTo is 0, or the age in hours beyond which the topic's messages will be gone.
-	ShortensTo int64
+	// Losses say which messages the change takes from consumers, in the imperative.
+	Losses []string
 
 	client   *Client
 	requests map[Server]*wire.CreateTopicRequestHeader
@@ -273,10 +272,15 @@ func (c *Client) PlanTopicUpdate(ctx context.Context, topic string, o TopicOptio
 		if err != nil {
 			return nil, err
 		}
-		u.ShortensTo = max(u.ShortensTo, hours)
 		u.requests[b] = request
-		u.Shrinks = u.Shrinks || request.ReadQueueNums < config.ReadQueueNums
+		if request.ReadQueueNums < config.ReadQueueNums {
+			u.Losses = append(u.Losses, fmt.Sprintf("hide the messages in queue %d and above of topic %s from consumers", o.Queues, topic))
+		}
+		if hours > 0 {
+			u.Losses = append(u.Losses, "end the messages of topic "+topic+" after "+plural.Count(hours, "hour")+", consumed or not")
+		}
 	}
+	u.Losses = slices.Compact(slices.Sorted(slices.Values(u.Losses)))
 	return u, nil
 }
 

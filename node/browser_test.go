@@ -227,8 +227,8 @@ func TestChangesInBrowser(t *testing.T) {
 	b.Click("Edit the topic", "Queues on each broker")
 	b.Choose("dialog [name=perm]", "r")
 	b.Type("dialog [name=attributes]", "reserve.time=48")
-	confirm("edit-topic", "This will change topic orders: permission = r, reserve.time = 48, and so end its messages after 48 h",
-		"updated topic orders")
+	confirm("edit-topic", "This will change topic orders: permission = r, reserve.time = 48, and so "+
+		"end the messages of topic orders after 48 hours", "updated topic orders")
 	b.AwaitText("read-only", "reserve.time=48")
 	b.Click("Edit the topic", "Queues on each broker")
 	b.Type("dialog [name=attributes]", " ")

@@ -31,12 +31,9 @@ func (a *app) messageCommand() *cobra.Command {
 }
 
 func (a *app) messagesByKey(ctx context.Context, args []string, from, to string) error {
-	q, err := admin.NewKeyQuery(args[0], args[1], from, to)
-	if err != nil {
-		return err
-	}
+	q, usageErr := admin.NewKeyQuery(args[0], args[1], from, to)
 	route, err := a.Route(ctx, args[0])
-	if err != nil {
+	if err = cmp.Or(usageErr, err); err != nil {
 		return err
 	}
 	records, err := a.QueryAll(ctx, route, q)

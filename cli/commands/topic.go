@@ -13,7 +13,6 @@ import (
 
 	"peregrine/admin"
 	"peregrine/internal/output"
-	"peregrine/internal/plural"
 	"peregrine/wire"
 )
 
@@ -191,14 +190,8 @@ func (a *app) updateTopic(ctx context.Context, topic string, o *topicFlags) erro
 	if err != nil {
 		return err
 	}
-	if plan.Shrinks {
-		if err := a.confirm("hide the messages in queue %d and above of topic %s from consumers", o.Queues, topic); err != nil {
-			return err
-		}
-	}
-	if plan.ShortensTo > 0 {
-		age := plural.Count(plan.ShortensTo, "hour")
-		if err := a.confirm("end the messages of topic %s after %s, consumed or not", topic, age); err != nil {
+	for _, loss := range plan.Losses {
+		if err := a.confirm("%s", loss); err != nil {
 			return err
 		}
 	}

@@ -118,13 +118,7 @@ func (r *changeRun) updateTopic(ctx context.Context) error {
 		return err
 	}
 	action := "change topic " + r.Topic + ": " + strings.Join(edits, ", ")
-	if plan.Shrinks {
-		action += fmt.Sprintf(", and so hide the messages in queue %d and above from consumers", o.Queues)
-	}
-	if plan.ShortensTo > 0 {
-		action += fmt.Sprintf(", and so end its messages after %d h, consumed or not", plan.ShortensTo)
-	}
-	if err := r.confirm(action); err != nil {
+	if err := r.confirm(strings.Join(append([]string{action}, plan.Losses...), ", and so ")); err != nil {
 		return err
 	}
 

@@ -18,7 +18,6 @@ function openDialog(title, action, labels, fixed, select = values => values) {
   const cancel = set(el("button", "Cancel"), {type: "button", onclick: () => dialog.close()});
   const next = el("button.primary", "Continue");
   const form = el("form", el("h2", title), inputs, message, el("div.buttons", cancel, next));
-  const dialog = set(el("dialog", form), {ariaLabel: title, onclose: () => dialog.remove()});
   let asked = null; // the values that the question is about
 
   function edit(...content) {
@@ -58,18 +57,22 @@ function openDialog(title, action, labels, fixed, select = values => values) {
     next.disabled = cancel.disabled = false;
   };
   if (access.readOnly) finish(el("p", `This console is read-only: ${access.readOnly}.`));
-  document.body.append(dialog);
-  dialog.showModal();
+  const dialog = showDialog(title, form);
   if (labels.length === 0 && !access.readOnly) form.requestSubmit();
 }
 
-function showError(title, error) {
-  const close = set(el("button", "Close"), {type: "button", onclick: () => dialog.close()});
-  const form = el("form", el("h2", title), el("p.error", error.message), el("div.buttons", close));
+function showDialog(title, form) {
   const dialog = set(el("dialog", form), {ariaLabel: title, onclose: () => dialog.remove()});
   document.body.append(dialog);
   dialog.showModal();
+  return dialog;
 }
+
+// loadingButton calls open, which first loads what its form needs, and shows a failure in a dialog.
+const loadingButton = (label, title, open) => set(el("button", label), {type: "button", onclick: () => open().catch(error => {
+  const close = set(el("button", "Close"), {type: "button", onclick: () => dialog.close()});
+  const dialog = showDialog(title, el("form", el("h2", title), el("p.error", error.message), el("div.buttons", close)));
+})});
 
 const button = (title, action, labels, fixed) => set(el("button", title), {type: "button", onclick: () => openDialog(title, action, labels(), fixed)});
 const lines = (label, name, properties) => el("label.whole", label, set(el("textarea"), {name, spellcheck: false}, properties));
@@ -91,19 +94,15 @@ function attributeChanges(before, after) {
 
 // editButton fills its form with the settings on the first broker. It sends only what the user has
 // changed, so that the other brokers keep what they have otherwise.
-const editButton = (title, action, resource, subject, labelsOf) => set(el("button", title), {type: "button", async onclick() {
-  try {
-    const {items: [settings], notes} = await api(resource, subject);
-    if (!settings) throw new Error(notes.join("; "));
-    const labels = labelsOf(settings), before = valuesOf(labels);
-    openDialog(title, action, labels, subject, values => ({
-      ...Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== before[name])),
-      attributes: attributeChanges(before.attributes, values.attributes),
-    }));
-  } catch (error) {
-    showError(title, error);
-  }
-}});
+const editButton = (title, action, resource, subject, labelsOf) => loadingButton(title, title, async () => {
+  const {items: [settings], notes} = await api(resource, subject);
+  if (!settings) throw new Error(notes.join("; "));
+  const labels = labelsOf(settings), before = valuesOf(labels);
+  openDialog(title, action, labels, subject, values => ({
+    ...Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== before[name])),
+    attributes: attributeChanges(before.attributes, values.attributes),
+  }));
+});
 
 export const editTopicButton = topic => editButton("Edit the topic", "update-topic", "settings", {topic}, t => [
   field("Queues on each broker", "queues", {type: "number", min: 1, value: t.readQueues, required: true}),
@@ -148,14 +147,9 @@ export const skipButton = (group, broker, m) => button("Skip the message", `seek
 export const redriveButton = (group, id) => button(id ? "Redrive this dead letter" : "Redrive dead letters", "redrive", () => [], {group, id});
 
 // redeliverButton offers the groups that consume the message's topic.
-export const redeliverButton = m => set(el("button", "Deliver again to group…"), {type: "button", async onclick() {
-  const title = "Deliver the message again";
-  try {
-    const {items} = await api("subscriptions", {topic: m.topic, limit: 500}), groups = [...new Set(items.map(s => s.group))];
-    if (groups.length === 0) throw new Error("No group consumes this topic.");
-    openDialog(title, `redeliver?broker=${encodeURIComponent(m.broker)}`, [choice("Group", "group", groups.map(name => [name, name]))],
-      {topic: m.topic, id: m.id});
-  } catch (error) {
-    showError(title, error);
-  }
-}});
+export const redeliverButton = m => loadingButton("Deliver again to group…", "Deliver the message again", async () => {
+  const {items} = await api("subscriptions", {topic: m.topic, limit: 500}), groups = [...new Set(items.map(s => s.group))];
+  if (groups.length === 0) throw new Error("No group consumes this topic.");
+  openDialog("Deliver the message again", `redeliver?broker=${encodeURIComponent(m.broker)}`,
+    [choice("Group", "group", groups.map(name => [name, name]))], {topic: m.topic, id: m.id});
+});
