@@ -62,8 +62,8 @@ type Options struct {
 	// master. peregrine's name servers then drop the routes of the topics that it lacks.
 	IsServing func() bool
 	// OwnHosts are private ways to this machine. On a cloud machine, namesrvAddr often has the
-	// machine's own public address, as Addr does. That connection leaves the machine and returns, so
-	// the name server sees a public peer and refuses it. The registrar then tries OwnHosts in turn.
+	// machine's own public address, as Addr does. That connection leaves the machine and returns,
+	// so the name server refuses it as a public peer. The registrar then tries OwnHosts in turn.
 	OwnHosts []string
 	// LookupHost defaults to the system's resolver.
 	LookupHost func(ctx context.Context, host string) ([]string, error)

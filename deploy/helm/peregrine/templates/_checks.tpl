@@ -24,8 +24,8 @@ them, because a value that the user sets to null is missing too, as with podSecu
 {{- end }}
 
 {{/*
-Like Apache RocketMQ, the broker only warns of most unknown keys and invalid values in its file, and a pod's log is seldom read. So the
-chart checks them against keys.json, which "make generate" writes from the broker's own list of keys.
+Like Apache RocketMQ, the broker only warns of most unknown keys in its file, and a pod's log is seldom read. An invalid value would stop
+a pod in the middle of an update. So the chart checks both against keys.json, which "make generate" writes from the broker's keys.
 */}}
 {{- define "peregrine.checkConfig" }}
 {{- $known := .Files.Get "keys.json" | fromJson }}
