@@ -40,7 +40,7 @@ func TestPageSize(t *testing.T) {
 
 func TestPageMeasure(t *testing.T) {
 	h := newHosts(t, "mq0", "admin")
-	h.sh("mq0", "systemctl start peregrine")
+	startBrokerA(h)
 	p := h.page("operate/measure.md")
 	p.runTo("bench e2e")
 	h.runBenchmark("admin", p.next().Text)

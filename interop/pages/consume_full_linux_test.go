@@ -14,7 +14,7 @@ import (
 // newOrdersHost returns a host whose running broker has the topic orders and the group billing.
 func newOrdersHost(t *testing.T, settings ...string) *hosts {
 	h := newHosts(t, "mq0")
-	for _, setting := range settings {
+	for _, setting := range append(settings, "brokerIP1=mq0") {
 		h.sh("mq0", "echo "+setting+" >>/etc/peregrine/broker.conf")
 	}
 	h.sh("mq0", "systemctl start peregrine; peregrine health --wait 1m --max-disk 100")

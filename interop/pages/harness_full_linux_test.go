@@ -13,6 +13,7 @@ import (
 func TestHostsAreSeparateMachines(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0", "mq1")
+	h.sh("mq0", "echo brokerIP1=mq0 >>/etc/peregrine/broker.conf")
 	h.sh("mq0", "systemctl enable --now peregrine; cd /srv; export NAMESRV_ADDR=mq0:9876")
 	h.prints("mq0", "echo $PWD $NAMESRV_ADDR; stat -c %U /var/lib/peregrine/store", "/srv mq0:9876\nperegrine")
 	h.prints("mq0", "journalctl -u peregrine", "ready")
