@@ -29,7 +29,7 @@ import (
 // the next run, with a count that depends on whether the message is more than a minute old.
 const adminScript = `
 updateTopic -b {broker} -t {t} -r 4 -w 4
-updateTopic -c DefaultCluster -t Empty{run} -r 2 -w 3 -p 4
+updateTopic -c DefaultCluster -t Empty{run} -r 3 -w 2 -p 4
 updateTopic -b {broker} -t %RETRY%TOOLS_CONSUMER -r 1 -w 1
 updateSubGroup -b {broker} -g On{run}
 updateSubGroup -c DefaultCluster -g Off{run} -r 3
@@ -372,7 +372,8 @@ func diffStatus(ours, theirs string) (found interop.Problems) {
 	}
 	// Apache 4.9 prints brokerVersion. docs/reference/differences.md lists the lines that are our
 	// own.
-	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks", "peregrineSkippedRecords"}
+	extra := []string{"brokerVersion", wire.RuntimeGRPCAddr, "stateHistory", "peregrineTime", "peregrineClocks", "peregrineSkippedRecords",
+		"peregrineOwedFrom"}
 	for name := range o {
 		if _, ok := t[name]; !ok && !strings.HasPrefix(name, "commitLogDiskRatio_") && !slices.Contains(extra, name) {
 			found.Addf("%s is not in Apache's output", name)
