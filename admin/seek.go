@@ -148,7 +148,7 @@ func (p *SeekPlan) checkConsumed(ctx context.Context, rows []QueueLag, topics []
 			slices.ContainsFunc(p.Moves, func(m Move) bool { return m.Topic == topic && m.From != nil }) ||
 			slices.ContainsFunc(members, func(m Member) bool { _, subscribes := m.Subscriptions[topic]; return subscribes })
 		if !isConsumed {
-			return Usagef("group %s does not consume topic %s; check the name, or ask to add the topic; use --add-topic", p.group, topic)
+			return Usagef("group %s does not consume topic %s; check the name, or add the topic with --add-topic", p.group, topic)
 		}
 	}
 	return nil

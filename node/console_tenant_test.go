@@ -246,6 +246,22 @@ func TestAGroupDoesNotRevealATopicThatTheUserMayNotSee(t *testing.T) {
 	testutil.Contains(t, "the seek", a.run("group seek red-group red-topic --to end --yes"+asRed), "keeps 1 retry")
 }
 
+func TestAListOfTimersSaysThatItLeavesTopicsOut(t *testing.T) {
+	t.Parallel()
+	a, b := startTeams(t)
+	for _, s := range []*testServer{a, b} {
+		s.allow("red", "Cluster:DefaultCluster", `"List"`)
+	}
+	a.send("blue-topic", 0, "later", "TIMER_DELAY_SEC", "3600")
+	password := filepath.Join(t.TempDir(), "password")
+	a.check(os.WriteFile(password, []byte("hunter2"), 0o600))
+	asRed := " --access-key red --secret-key-file " + password
+
+	testutil.Eventually(t, "the warning", func() bool { return strings.Contains(a.run("message timers"+asRed), wire.RemarkHidden) })
+	_, err := a.command("message timers blue-topic" + asRed)
+	testutil.Contains(t, "the error for the hidden topic", fmt.Sprint(err), "needs Get on the topic")
+}
+
 // The check for unconsumed messages must not pass just because a group is hidden.
 func TestAnOrderedTopicIsNotResizedBehindAHiddenGroup(t *testing.T) {
 	t.Parallel()

@@ -40,8 +40,14 @@ func listPending(r *Request, h wire.ListPendingRequestHeader, list func(int, fun
 	if h.MaxNum < 1 || h.MaxNum > wire.PendingMax {
 		return failure(wire.ResponseInvalidParameter, fmt.Sprintf("maxNum must be from 1 to %d", wire.PendingMax))
 	}
+	if h.Topic != "" && !r.Access.MayGet([]byte(h.Topic)) {
+		return failure(wire.ResponseNoPermission, "no permission to list the messages of this topic; that needs Get on the topic")
+	}
 	found, err := list(int(h.MaxNum), func(topic []byte) bool {
-		return (h.Topic == "" || h.Topic == string(topic)) && r.Access.MayGet(topic)
+		isWanted := h.Topic == "" || h.Topic == string(topic)
+		isHidden := isWanted && !r.Access.MayGet(topic)
+		r.hasHidden = r.hasHidden || isHidden
+		return isWanted && !isHidden
 	})
 	if err != nil {
 		return r.unreadable(err)
