@@ -3,6 +3,7 @@ package config
 import (
 	"cmp"
 	"encoding/json"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -97,8 +98,9 @@ func (l *loader) checkAccess(c *Config, home string) {
 	if c.RepliesNeedUser && !c.Authenticates() {
 		l.failKey("peregrine.repliesNeedUser", c, "without authentication there are no users; also set authenticationEnabled=true")
 	}
-	if _, _, err := parseHosts(c.TrustedNetworks); err != nil {
-		l.failKey("peregrine.trustedNetworks", c, err.Error())
+	isBareZero := func(p netip.Prefix) bool { return p.IsSingleIP() && p.Addr().IsUnspecified() }
+	if prefixes, _, err := parseHosts(c.TrustedNetworks); err != nil || slices.ContainsFunc(prefixes, isBareZero) {
+		l.failKey("peregrine.trustedNetworks", c, "expected IP addresses, host names or CIDR ranges, such as 203.0.113.0/24 or 0.0.0.0/0")
 	} else if c.TrustedNetworks != "" && c.AdmitsOnlyKnownClients() {
 		l.warn(l.setting("peregrine.trustedNetworks", c), "has no effect, because clients from all addresses must prove who they are")
 	}

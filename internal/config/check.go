@@ -237,7 +237,7 @@ func validHost(host string) bool {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return true
 	}
-	return strings.Trim(host, "0123456789.") != "" && len(host) <= 253 && !strings.ContainsFunc(host, func(r rune) bool {
+	return strings.Trim(host, "0123456789.-") != "" && len(host) <= 253 && !strings.ContainsFunc(host, func(r rune) bool {
 		return !(('a' <= r && r <= 'z') || ('A' <= r && r <= 'Z') || ('0' <= r && r <= '9') || strings.ContainsRune("._-", r))
 	})
 }

@@ -22,6 +22,10 @@ import (
 // read exactly as Apache RocketMQ reads them, because an existing store depends on that.
 var dataKeys = regexp.MustCompile(`(?i)store\w*path|kvConfigPath|FileSize|maxHashSlotNum|maxIndexNum|storeType|^peregrine\.tier$`)
 
+// nameKeys matches the names that a tier, the controllers and the clients' offsets record. Quotes
+// stay a part of such a name, or an upgrade would rename the broker.
+var nameKeys = regexp.MustCompile(`^broker(Cluster)?Name$|LegerGroup$`)
+
 // namesrvOwnKeys are the keys that only a standalone name server or controller has, by their type.
 var namesrvOwnKeys = map[string]string{
 	"yes/no": "deleteTopicWithBrokerRegistration enableAllTopicList enableTopicList orderMessageEnable returnOrderTopicConfigToBroker",
@@ -72,7 +76,18 @@ func readEntries(text []byte) (entries []entry, notes []string, err error) {
 	entries, notes, err = readProperties(text)
 	for i, e := range entries {
 		k, isKnown := spellings()[strings.ToLower(e.key)]
-		switch value := k.meant(trim(e.value)); {
+		value := k.meant(trim(e.value))
+		swallowed := keyWithin(value)
+		// A line like "// listenPort=1" or "export listenPort=1" is left to screenUnknown.
+		isSetting := isKnown || (plainKey.MatchString(e.key) && !strings.HasPrefix(value, swallowed))
+		switch {
+		case swallowed != "" && isSetting:
+			return nil, nil, fmt.Errorf(`%d: the setting %s is a part of another value; give each setting its own line, `+
+				`and end no path with a single backslash, which joins two lines`, e.line, swallowed)
+		case nameKeys.MatchString(k.Name) && quoted.MatchString(value):
+			entries[i] = entry{k.Name, value, e.line, k.Name != e.key}
+			notes = append(notes, fmt.Sprintf("%d: the quotes are a part of %s, as in Apache, because stored data may have that name",
+				e.line, k.Name))
 		case !isKnown, k.Name == e.key && value == e.value, k.Name == e.key && value == trim(e.value) && k.Type == "text":
 			// Nothing to correct. Apache RocketMQ trims a text, but no number or switch.
 		case dataKeys.MatchString(k.Name):
@@ -87,6 +102,16 @@ func readEntries(text []byte) (entries []entry, notes []string, err error) {
 	return entries, notes, err
 }
 
+// keyWithin returns a known key that stands within a value, before an equals sign, or "".
+func keyWithin(value string) string {
+	for _, k := range spellings() {
+		if _, rest, found := strings.Cut(value, k.Name); found && strings.HasPrefix(trim(rest), "=") {
+			return k.Name
+		}
+	}
+	return ""
+}
+
 // meant returns a value without the comment behind it and the quotes around it. A secret stays as
 // it is, since it may contain any character.
 func (k Key) meant(value string) string {
@@ -98,7 +123,9 @@ func (k Key) meant(value string) string {
 		after = afterText
 	}
 	value = trim(after.ReplaceAllString(wideSpaces.Replace(value), ""))
-	value = quoted.ReplaceAllString(value, "$1$2")
+	if !nameKeys.MatchString(k.Name) {
+		value = quoted.ReplaceAllString(value, "$1$2")
+	}
 	for _, word := range k.Values {
 		if strings.EqualFold(value, word) {
 			return word
@@ -131,10 +158,13 @@ func (l *loader) screenUnknown(s Setting) bool {
 		return false
 	case isKnown && !dataKeys.MatchString(meant.Name):
 		// Do not quote the key. After a full-width equals sign, the key includes the value.
-		l.errs = append(l.errs, fmt.Errorf("%s: expected %s=VALUE; type the line again, without quotes, full-width signs or "+
-			"no-break spaces", s.Origin, meant.Name))
+		l.errs = append(l.errs, fmt.Errorf("%s: expected %s=VALUE; type the key in this letter case, without quotes, full-width "+
+			"signs or no-break spaces", s.Origin, meant.Name))
 	case protection != "":
 		l.fail(s.withoutValue(), "no such key; did you mean "+protection+"?")
+	case s.Origin.Line > 0 && isOwnKey(s.Key) && !hasValue:
+		// Do not quote the key. Without an equals sign it has the value, which may be a secret.
+		l.errs = append(l.errs, fmt.Errorf("%s: expected KEY=VALUE, with a key from docs/reference/configuration.md", s.Origin))
 	case s.Origin.Line == 0, plainKey.MatchString(s.Key) && (isOwnKey(s.Key) || (hasValue && !s.followsSecret)):
 		return false
 	case s.followsSecret && !hasValue:
@@ -184,6 +214,8 @@ func (k Key) interpret(s Setting) (text, warning string) {
 			return s.Value, ""
 		case k.Name == "serverChannelMaxIdleTimeSeconds":
 			n = k.Max // Apache reads 0 and below as no timeout
+		case n < 0 && !k.Clamped:
+			return s.Value, "" // -1 often stands for "no limit", which is the opposite of the least value
 		}
 		n = min(max(n, k.Min), k.Max)
 		return fmt.Sprint(n), k.clampWarning(n)

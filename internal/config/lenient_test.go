@@ -1,6 +1,9 @@
 package config
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
@@ -51,6 +54,8 @@ func TestUnsafeValuesInFilesAreErrors(t *testing.T) {
 		"fileReservedTime=3 days", "fileReservedTime=720h", "fileReservedTime=1,000", "maxMessageSize=8M", "diskMaxUsedSpaceRatio=0.88",
 		"listenPort=${PORT}", "brokerIP1=${HOST_IP}", "brokerIP2=a b", "deleteWhen=02:00", "namesrvAddr=a:9876,b:9876",
 		"aclEnable=ture", "autoCreateTopicEnable=flase", "timerWheelEnable=", "cleanFileForciblyEnable=never",
+		"fileReservedTime=-1", "transactionCheckMax=-1", "peregrine.trustedNetworks=0.0.0.0",
+		"peregrine.trustedNetworks=203.0.113.1-203.0.113.9",
 		"tlsServerMode=enforce", "listenPort=65536", "mappedFileSizeCommitLog=100", "messageDelayLevel=1s 5x", "peregrine.eventLoops=x",
 	} {
 		if _, _, err := load("\n" + line); err == nil || !strings.HasPrefix(err.Error(), "broker.conf:2: "+line) {
@@ -117,4 +122,36 @@ func TestNamesMayContainBlanksAsInApache(t *testing.T) {
 	if err != nil || c.BrokerName != "broker a" || c.BrokerClusterName != "Test Cluster" {
 		t.Errorf("the names are not kept: %v", err)
 	}
+}
+
+func TestLinesThatHaveRunTogetherStopTheStartAndShowNoSecret(t *testing.T) {
+	for text, want := range map[string]string{
+		"storePathRootDir=/data\\\nflushDiskType=SYNC_FLUSH": "broker.conf:1: the setting flushDiskType is a part of another value",
+		"unknown=D:\\\\mq\\\r\naclEnable = true":             "broker.conf:1: the setting aclEnable is",
+		"brokerName=a aclEnable=true":                        "broker.conf:1: the setting aclEnable is",
+		"aclEnable=true peregrine.clusterSecret=hunter2":     "broker.conf:1: the setting peregrine.clusterSecret is",
+		"peregrine.clusterSecrethunter2":                     "broker.conf:1: expected KEY=VALUE",
+		"peregrine.clusterSecrt\uff1dhunter2":                "broker.conf:1: expected KEY=VALUE",
+		"bindAdress=127.0.0.1":                               "did you mean bindAddress?",
+	} {
+		_, report, err := load(text)
+		if got := fmt.Sprint(err, report.Lines()); err == nil || !strings.Contains(got, want) || strings.Contains(got, "hunter2") {
+			t.Errorf("%q: got %s, want an error with %q", text, got, want)
+		}
+	}
+	c, _ := mustLoad(t, "brokerId=0 # for a slave, brokerId=1")
+	equal(t, "brokerId before a comment that names a key", c.BrokerId, 0)
+}
+
+func TestValuesOnWhichStoredDataDependsKeepTheirQuotes(t *testing.T) {
+	for _, key := range []string{"brokerName", "brokerClusterName", "controllerDLegerGroup", "storeType", "peregrine.tier"} {
+		c, report := mustLoad(t, key+`="defaultRocksDB"`)
+		equal(t, key, keyNamed(t, key).Get(c), `"defaultRocksDB"`)
+		testutil.Contains(t, "the warnings for "+key, lines(report.Lines()), "broker.conf:1", "stored data")
+	}
+}
+
+func TestAnEmptySwitchIsNoChoice(t *testing.T) {
+	_, report := mustLoad(t, "authenticationEnabled=\naclEnable=#true\nenableControllerMode\nauthorizationEnabled=false")
+	testutil.Equal(t, "the keys that count as set", slices.Collect(maps.Keys(report.Origins)), []string{"authorizationEnabled"})
 }

@@ -339,7 +339,11 @@ func (l *loader) build() *Config {
 			k.setDefault(c, k.Default)
 			continue
 		}
-		l.report.Origins[k.Name] = s.Origin
+		// An empty value is what a template leaves of a missing variable. It must not pass for a
+		// choice, such as the choice to serve a secured store without a password.
+		if s.Value != "" || k.Type == "text" {
+			l.report.Origins[k.Name] = s.Origin
+		}
 		if _, note := canonicalName(s.Key); note != "" {
 			l.warn(s, note+"; read as "+k.Name)
 		}

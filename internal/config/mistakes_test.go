@@ -50,7 +50,7 @@ func TestALineIsReadAsItWasMeant(t *testing.T) {
 		"autoCreateTopicEnable=ON":               "autoCreateTopicEnable=true",
 		"autoCreateTopicEnable=0":                "autoCreateTopicEnable=false",
 		"cleanFileForciblyEnable=no # never":     "cleanFileForciblyEnable=false",
-		`brokerName="broker-a" # the first`:      "brokerName=broker-a",
+		`brokerIP1="10.0.0.1" # the first`:       "brokerIP1=10.0.0.1",
 		"brokerIp1=10.0.0.1\u00a0":               "brokerIP1=10.0.0.1",
 		"namesrvAddr=a:9876;b:9876 // both":      "namesrvAddr=a:9876;b:9876",
 		"TlsServerMode=Enforcing":                "tls.server.mode=enforcing",

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -107,7 +108,9 @@ func (l *loader) readProxyFile(path string, readFile func(string) ([]byte, error
 // UnmarshalProxyFile is json.Unmarshal for an rmq-proxy.json. Like Apache's proxy, it accepts a
 // byte order mark, comments and a comma after the last item. A syntax error names its line.
 func UnmarshalProxyFile(data []byte, v any) error {
-	text, err := hujson.Standardize(append(textfile.Decode(data), '\n')) // a comment must end with a line end
+	// Apache's proxy also replaces the bytes that are not UTF-8, such as those of a comment in GBK.
+	text := bytes.ToValidUTF8(textfile.Decode(data), []byte("\ufffd"))
+	text, err := hujson.Standardize(append(text, '\n')) // a comment must end with a line end
 	if err != nil {
 		// The library quotes an invalid value, which may be a secret.
 		return errors.New(invalidLiteral.ReplaceAllString(strings.TrimPrefix(err.Error(), "hujson: "), "expected a number, true, false or "+

@@ -170,6 +170,7 @@ func TestProxyFileAsPeopleSaveIt(t *testing.T) {
 	const text = "{\r\n  // 端口\r\n  \"grpcServerPort\": 18081, /* \"x\" */\r\n  \"authenticationEnabled\": 0,\r\n} // end"
 	files := testutil.WithByteOrderMarks(text)
 	files["no mark"] = text
+	files["a comment in GBK"] = strings.Replace(text, "端口", "\xb6\xcb\xbf\xda", 1)
 	for encoding, file := range files {
 		c, _, err := load(file)
 		if err != nil {
@@ -180,7 +181,7 @@ func TestProxyFileAsPeopleSaveIt(t *testing.T) {
 	}
 	for line, cause := range map[string]string{
 		`"tlsKeyPassword": hunter2`: "a text in double quotes", `"tlsKeyPassword": "hunter2\x"`: `\\ for a backslash`,
-		`"a": 1 "b": 2`: "expecting ','", "// \xb6\xcb\xbf\xda": "invalid UTF-8 in comment",
+		`"a": 1 "b": 2`: "expecting ','",
 	} {
 		_, _, err := load("{\n" + line + "\n}")
 		testutil.Contains(t, line, fmt.Sprint(err), "rmq-proxy.json: line 2", cause)

@@ -73,11 +73,14 @@ func UnmarshalYAML(text []byte, v any, hasSecrets bool) error {
 	case strings.HasPrefix(problem, "line "):
 		return errors.New(problem)
 	}
-	// The library names no line for the two problems below, nor for a problem in the first line.
+	// The library names no line for the three problems below, nor for a problem in the first line.
 	at := bytes.IndexFunc(text, func(r rune) bool { return r == '\ufffd' || (r < ' ' && !strings.ContainsRune("\t\r\n", r)) })
 	if anchor, ok := strings.CutPrefix(problem, "unknown anchor '"); ok {
 		at = bytes.Index(text, []byte("*"+strings.TrimSuffix(anchor, "' referenced")))
 		problem = "a value that begins with * needs quotes"
+	} else if strings.HasPrefix(problem, "cannot decode ") {
+		at = bytes.Index(text, []byte("!!"))
+		problem = "a value that begins with !! needs quotes"
 	} else if at >= 0 {
 		problem = "the line is not UTF-8, or has a control character; save the file as UTF-8"
 	}

@@ -39,6 +39,7 @@ var invalidYAML = map[string]string{
 	"name: a\n\nkey: hunter2\x00":               "line 3: the line is not UTF-8, or has a control character; save the file as UTF-8",
 	"name: a\n---\nkey: hunter2":                "line 2: a second YAML document begins; merge it into the first",
 	"name: a\n---\n---\nkey: hunter2":           "line 3: a second YAML document begins; merge it into the first",
+	"name: a\nkey: !!int hunter2":               "line 2: a value that begins with !! needs quotes",
 	"name: a\nkey: *hunter2":                    "line 2: a value that begins with * needs quotes",
 	"name: a\nadmin: hunter2":                   "line 2: this kind of value does not belong here",
 	"name: a\nhunter2: b":                       "line 2: this key is unknown",
