@@ -203,8 +203,10 @@ race:
 # The part of `make race` that fits into `make ci`: the event loops, the front ends with their tests in broker/tests/protocols, dispatch,
 # flush and the views. It has the repetitions of `make test`.
 RACE_QUICK = ./netio/... ./broker/front/... ./broker/tests/protocols ./dispatch ./flush ./store/consumequeue
+# The last two move so many bytes that they would take half of the time. test-full runs them with the race detector.
+RACE_QUICK_SKIP = Allocat|ManyConsumersOfLargeMessages|GRPCEvictsTheConnection
 race-quick:
-	RAPID_CHECKS=20 CGO_ENABLED=1 $(GOTEST) -race -count=1 -parallel $(PARALLEL_TESTS) -skip Allocat $(RACE_QUICK)
+	RAPID_CHECKS=20 CGO_ENABLED=1 $(GOTEST) -race -count=1 -parallel $(PARALLEL_TESTS) -skip '$(RACE_QUICK_SKIP)' $(RACE_QUICK)
 
 # Only the simulation is built with a changed Go runtime; see internal/testutil/overlay.
 SIMULATION = $(CURDIR)/bin/simulation
