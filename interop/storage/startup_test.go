@@ -61,7 +61,7 @@ func TestInvalidConfigurationIsReported(t *testing.T) {
 		"\nflushDiskType=SYNC\n":              {"broker.conf:2", "flushDiskType", "SYNC_FLUSH"},
 		"authorizationEnabled=true\n":         {"broker.conf:1", "authenticationEnabled"},
 		"# x\nbrokerRole = SLAVE\n":           {"broker.conf:2", "brokerRole"},
-		"peregrine.eventloops=3\n":            {"broker.conf:1", "peregrine.eventloops", "peregrine.eventLoops"},
+		"peregrine.eventLoop=3\n":             {"broker.conf:1", "peregrine.eventLoop=", "peregrine.eventLoops"},
 		"duplicationEnable=true\nstoreType=x": {"broker.conf:1", "duplicationEnable"},
 	} {
 		if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
