@@ -77,7 +77,7 @@ func (f *filledStore) fill(ctx context.Context, o *options, shape storeShape) er
 
 // startOn starts the broker in a cgroup, on its own volume or with its own copy of the store.
 func (s *side) startOn(ctx context.Context, o *options, config server, f *filledStore) (err error) {
-	s.loops = config.loops
+	s.settings = loopSettings(config.loops)
 	setup := volumeAsync
 	if config.flush == "sync" {
 		setup = volumeSync

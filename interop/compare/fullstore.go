@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/dustin/go-humanize"
 
@@ -55,12 +56,24 @@ var fullStore = storeShape{size: bodyBytes, batch: 1, topics: storeTopics, queue
 
 // volumeSettings allow SQL92 filters, and let retention delete an expired file at any hour.
 func volumeSettings() map[string]string {
+	settings := expirySettings()
+	settings["brokerName"] = brokerName
+	settings["enablePropertyFilter"] = "true"
+	return settings
+}
+
+// expirySettings let a broker delete a log file at any hour, once expireFile has made the file old.
+func expirySettings() map[string]string {
 	var hours []string
 	for hour := range 24 {
 		hours = append(hours, fmt.Sprintf("%02d", hour))
 	}
-	return map[string]string{"brokerName": brokerName, "enablePropertyFilter": "true", "deleteWhen": strings.Join(hours, ";"),
-		"fileReservedTime": fmt.Sprint(reservedHours)}
+	return map[string]string{"deleteWhen": strings.Join(hours, ";"), "fileReservedTime": fmt.Sprint(reservedHours)}
+}
+
+func expireFile(file string) error {
+	expired := time.Now().Add(-(reservedHours + 1) * time.Hour)
+	return os.Chtimes(file, expired, expired)
 }
 
 func (o *options) logGBOf(setup setup) float64 {

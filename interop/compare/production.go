@@ -164,7 +164,7 @@ func (c comparison) forRow(r *row) *comparison {
 	}
 	switch {
 	case r.isTail():
-		c.duration = c.tailDuration
+		c.duration = r.tail.duration(c.tailDuration)
 	case r.expires:
 		c.duration = c.retentionDuration
 	case r.isSteady:

@@ -91,7 +91,7 @@ func readmeCommand(ctx context.Context, arguments []string) error {
 		c := comparison{options: o, sides: []*side{apache, {name: peregrineName, binary: o.binary}}}
 		switch {
 		case r.isApplication():
-			c.sides = append(c.sides, &side{name: fourLoopsName, binary: o.binary, loops: 4})
+			c.sides = append(c.sides, &side{name: fourLoopsName, binary: o.binary, settings: loopSettings(4)})
 		case r == startRow: // Apache's start mostly depends on the heap that it is given
 			c.sides = c.sides[1:]
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -29,9 +30,11 @@ func (r *replica) Stop(signal syscall.Signal) error { return r.process.Stop(sign
 func (r *replica) Start() error                     { return errors.ErrUnsupported }
 
 // replicaSettings make a send wait for all three replicas, which is peregrine's default.
-func replicaSettings(nameServers string) map[string]string {
-	return map[string]string{"brokerName": brokerName, "enableControllerMode": "true", "allAckInSyncStateSet": "true",
+func (s *side) replicaSettings(nameServers string) map[string]string {
+	settings := map[string]string{"brokerName": brokerName, "enableControllerMode": "true", "allAckInSyncStateSet": "true",
 		"brokerIP2": interop.Loopback, "namesrvAddr": nameServers}
+	maps.Copy(settings, s.settings)
+	return settings
 }
 
 // startReplica starts replica number i in r.dir, and sets the other fields of r.
@@ -100,7 +103,7 @@ func (s *side) prepareApacheReplicas(o *options) (startReplica, error) {
 		controller.Kill()
 		return nil
 	})
-	apache.Settings = replicaSettings(controller.NameServer())
+	apache.Settings = s.replicaSettings(controller.NameServer())
 	apache.Settings["controllerAddr"] = controller.Addr()
 	return func(_ int, r *replica) (err error) {
 		apache.Dir = r.dir
@@ -130,7 +133,7 @@ func (s *side) preparePeregrineReplicas(*options) (startReplica, error) {
 		peers = append(peers, fmt.Sprintf("n%d-%s", i, interop.Address(controller)))
 	}
 	return func(i int, r *replica) error {
-		settings := replicaSettings(strings.Join(nameServers, ";"))
+		settings := s.replicaSettings(strings.Join(nameServers, ";"))
 		settings["enableControllerInNamesrv"] = "true"
 		settings["controllerDLegerGroup"] = "cluster"
 		settings["controllerDLegerPeers"] = strings.Join(peers, ";")

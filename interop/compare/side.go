@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -34,9 +35,9 @@ type side struct {
 	name   string
 	binary string // empty for Apache
 
-	isVolumeControl bool // see row.hasControlOnVolume
-	loops           int  // peregrine.eventLoops
-	needsGRPC       bool // Apache runs inside its proxy in every setup
+	isVolumeControl bool              // see row.hasControlOnVolume
+	settings        map[string]string // added to the settings of the setup
+	needsGRPC       bool              // Apache runs inside its proxy in every setup
 
 	interop.Broker // nil while stopped
 	setup          setup
@@ -108,6 +109,17 @@ func (setup setup) settings() map[string]string {
 	return settings
 }
 
+// loopSettings choose the number of peregrine's event loops; 0 is its default. Apache ignores them.
+func loopSettings(loops int) map[string]string {
+	return map[string]string{"peregrine.eventLoops": fmt.Sprint(loops)}
+}
+
+func (s *side) allSettings() map[string]string {
+	settings := s.setup.settings()
+	maps.Copy(settings, s.settings)
+	return settings
+}
+
 func (s *side) startBroker(ctx context.Context, o *options) error {
 	if s.isApache() {
 		return s.startApache(ctx, o.heap)
@@ -116,8 +128,7 @@ func (s *side) startBroker(ctx context.Context, o *options) error {
 	if err != nil {
 		return err
 	}
-	settings := s.setup.settings()
-	settings["peregrine.eventLoops"] = fmt.Sprint(s.loops)
+	settings := s.allSettings()
 	p, err := interop.StartPeregrine(interop.PeregrineOptions{Binary: binary, Dir: s.dir, Settings: settings, Launcher: s.launcher})
 	if err != nil {
 		return err
@@ -193,7 +204,7 @@ func (s *side) apacheOptions(heap string) (o interop.ApacheOptions, err error) {
 	if err != nil {
 		return o, fmt.Errorf("resolving Apache RocketMQ (run from the repository root): %w", err)
 	}
-	return interop.ApacheOptions{ClassPath: classPath, Dir: s.dir, Heap: heap, JVM: apacheJVM, Settings: s.setup.settings(),
+	return interop.ApacheOptions{ClassPath: classPath, Dir: s.dir, Heap: heap, JVM: apacheJVM, Settings: s.allSettings(),
 		Proxy: proxy, Launcher: s.launcher}, nil
 }
 

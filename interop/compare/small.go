@@ -32,6 +32,7 @@ type smallApplication struct {
 	Duration time.Duration
 	GRPCAddr string // if it is set, the application uses gRPC
 	Size     int    // of a body; bodyBytes by default
+	Queues   int    // 4 by default
 	HasKeys  bool
 }
 
@@ -43,7 +44,7 @@ func runSmallApplication(ctx context.Context, description string) error {
 		return err
 	}
 	o := (&row{mode: "e2e"}).options(a.Addr, a.Duration)
-	o.Queues = 4
+	o.Queues = cmp.Or(a.Queues, 4)
 	o.Connections = 1
 	o.PullConnections = 1
 	o.Threads = 1

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -66,12 +64,11 @@ func (t *steadyTraffic) start(ctx context.Context) {
 // then deletes the file in an ordinary pass of its retention.
 func (t *steadyTraffic) expire(ctx context.Context) error {
 	began := time.Now()
-	expired := began.Add(-(reservedHours + 1) * time.Hour)
 	for i, file := range t.expiring {
 		if err := sleepUntil(ctx, began.Add(t.duration*time.Duration(i)/time.Duration(len(t.expiring)))); err != nil {
 			return err
 		}
-		if err := os.Chtimes(file, expired, expired); err != nil {
+		if err := expireFile(file); err != nil {
 			return err
 		}
 	}
@@ -80,7 +77,7 @@ func (t *steadyTraffic) expire(ctx context.Context) error {
 
 func (t *steadyTraffic) finish(_ context.Context, m *sample) error {
 	for _, file := range t.expiring {
-		if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		if !isPresent(file) {
 			m.deleted++
 		}
 	}

@@ -26,7 +26,6 @@ const (
 	writebackInterval = 10 * time.Second
 	scrapeInterval    = 5 * time.Second
 	tailRate          = 1000
-	tailImageBytes    = 16 << 30 // sparse
 	// tailWarmup lets peregrine create its files and, with SYNC_FLUSH, prewrite the start of its
 	// log.
 	tailWarmup = 3 * time.Second
@@ -44,6 +43,11 @@ type tailLoad struct {
 	rate       float64 // tailRate by default
 	size       int     // bodyBytes by default
 	loops      int
+	queues     int // 4 by default
+	// readAheadKiB replaces the read-ahead of the volume, which is 128 KiB.
+	readAheadKiB int
+	// turnsOver makes each round cross a new log file, a new index file and a deletion.
+	turnsOver bool
 }
 
 var (
@@ -63,14 +67,25 @@ func newTailRows() (all []*row) {
 		{"xfs-grpc", "XFS, gRPC", tailLoad{fileSystem: "xfs", isGRPC: true}},
 		{"100", "ext4, pull, 100/s", tailLoad{rate: 100}},
 		{"3000", "ext4, pull, 3,000/s", tailLoad{rate: 3000}},
-		{"16k", "ext4, pull, 200/s of 16 KiB", tailLoad{rate: 200, size: 16 << 10}},
+		{"16k", "ext4, pull, 200/s of 16 KiB", tailLoad{rate: 200, size: largeBodyBytes}},
 		{"loops", "ext4, pull, four loops", tailLoad{loops: 4}},
+		{"readahead", "ext4, pull, 50/s, a read-ahead of 4 MiB", tailLoad{rate: 50, readAheadKiB: 4096}},
+		{"20k", "ext4, pull, 20,000/s", tailLoad{rate: manyRate}},
+		{"20k-xfs", "XFS, pull, 20,000/s", tailLoad{fileSystem: "xfs", rate: manyRate}},
+		{"20k-queues", "ext4, pull, 20,000/s, 1,024 queues", tailLoad{rate: manyRate, queues: 1024}},
+		{"third", "ext4, pull, a third of the volume", tailLoad{rate: thirdRate, size: largeBodyBytes}},
+		{"third-xfs", "XFS, pull, a third of the volume", tailLoad{fileSystem: "xfs", rate: thirdRate, size: largeBodyBytes}},
+		{"third-loops", "ext4, pull, a third of the volume, four loops", tailLoad{rate: thirdRate, size: largeBodyBytes, loops: 4}},
+		{"two-thirds", "ext4, pull, two thirds of the volume", tailLoad{rate: 2 * thirdRate, size: largeBodyBytes}},
+		{"two-thirds-xfs", "XFS, pull, two thirds of the volume", tailLoad{fileSystem: "xfs", rate: 2 * thirdRate, size: largeBodyBytes}},
+		{"turnover", "ext4, pull, 20,000/s, new files and a deletion", tailLoad{rate: manyRate, turnsOver: true}},
 	} {
 		all = append(all, &row{name: "tail-" + load.name, title: "ASYNC_FLUSH, " + load.title, tail: &load.tailLoad},
 			&row{name: "tail-sync-" + load.name, title: "SYNC_FLUSH, " + load.title, setup: syncFlush, tail: &load.tailLoad})
 	}
-	return append(all, &row{name: "tail-replicated", title: "three nodes on one fast volume, ext4, pull, a new topic every 5 s",
-		setup: replicated, tail: &tailLoad{}})
+	const threeNodes = "three nodes on one fast volume, ext4, pull, a new topic every 5 s"
+	return append(all, &row{name: "tail-replicated", title: threeNodes, setup: replicated, tail: &tailLoad{}},
+		&row{name: "tail-replicated-16k", title: threeNodes + ", 16 KiB", setup: replicated, tail: &tailLoad{size: largeBodyBytes}})
 }
 
 func (r *row) isTail() bool { return r.tail != nil }
@@ -95,7 +110,7 @@ func (c *comparison) measureTail(ctx context.Context, r *row) ([][]sample, error
 	c.sides = nil
 	for _, s := range sides {
 		s.stop()
-		own := &side{name: s.name, binary: s.binary, loops: r.tail.loops, needsGRPC: r.tail.isGRPC}
+		own := &side{name: s.name, binary: s.binary, settings: r.tail.settings(), needsGRPC: r.tail.isGRPC}
 		defer own.stop()
 		if err := c.prepareForTail(ctx, own, r); err != nil {
 			return nil, sideError{s.name, fmt.Errorf("before the rounds: %w", err)}
@@ -148,12 +163,17 @@ func (c *comparison) prepareForTail(ctx context.Context, s *side, r *row) error 
 	if r.tail.fileSystem == "xfs" {
 		format = []string{"mkfs.xfs", "-q", "-s", "size=4096", image}
 	}
-	err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, tailImageBytes), execute(format[0], format[1:]...))
+	err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, r.imageBytes()), execute(format[0], format[1:]...))
 	if err != nil {
 		return err
 	}
 	if err := s.mountVolume(ctx, &c.options, image); err != nil {
 		return err
+	}
+	if kib := r.tail.readAheadKiB; kib > 0 {
+		if err := s.setDevice("read_ahead_kb", fmt.Sprint(kib)); err != nil {
+			return err
+		}
 	}
 	if r.setup == replicated { // the directories of all replicas are on the volume
 		dir := s.dir
@@ -169,6 +189,7 @@ func (c *comparison) prepareForTail(ctx context.Context, s *side, r *row) error 
 	warmup := r.tailApplication(s, tailWarmup)
 	if s.isApache() {
 		warmup.Rate = warmRate
+		warmup.Size = bodyBytes // large messages would fill the volume
 		warmup.Duration = lowRateWarmFactor * c.warm
 		fmt.Fprintf(os.Stderr, "%-13s %-9s warms up for %v\n", r.name, s.name, warmup.Duration)
 	}
@@ -182,7 +203,8 @@ func (c *comparison) prepareForTail(ctx context.Context, s *side, r *row) error 
 }
 
 func (r *row) tailApplication(s *side, duration time.Duration) smallApplication {
-	a := smallApplication{Addr: s.Addr(), Rate: cmp.Or(r.tail.rate, tailRate), Duration: duration, Size: r.tail.size, HasKeys: true}
+	a := smallApplication{Addr: s.Addr(), Rate: cmp.Or(r.tail.rate, tailRate), Duration: duration, Size: r.tail.size,
+		Queues: r.tail.queues, HasKeys: true}
 	if r.tail.isGRPC {
 		a.GRPCAddr = s.grpc
 	}
@@ -191,6 +213,10 @@ func (r *row) tailApplication(s *side, duration time.Duration) smallApplication 
 
 // runTail runs the application once, beside the control, the writebacks and the scrapes.
 func (c *comparison) runTail(ctx context.Context, s *side, r *row) (sample, error) {
+	turnover, err := r.tail.prepareTurnover(ctx, s)
+	if err != nil {
+		return sample{}, err
+	}
 	// What the warm-up or an earlier round has left dirty must not count for this round.
 	if err := execute("sync", "-f", s.storeDir()); err != nil {
 		return sample{}, err
@@ -206,6 +232,7 @@ func (c *comparison) runTail(ctx context.Context, s *side, r *row) (sample, erro
 			if r.setup == replicated { // each replica syncs a new topic, even with ASYNC_FLUSH
 				err = errors.Join(err, interop.CreateTopic(s.Addr(), fmt.Sprint("New", time.Now().UnixMilli()), applicationQueues))
 			}
+			err = errors.Join(err, turnover.expire())
 			if at%writebackInterval < scrapeInterval {
 				err = errors.Join(err, execute("sync", "-f", s.storeDir()))
 			}
@@ -218,15 +245,17 @@ func (c *comparison) runTail(ctx context.Context, s *side, r *row) (sample, erro
 		m.jit = float64(after.jit-before.jit) / float64(after.jit-before.jit+after.cpu-before.cpu)
 		m.syncs = (after.syncs - before.syncs) / messages
 		m.amplification = (after.deviceBytes - before.deviceBytes) / (after.logBytes - before.logBytes)
+		m.writes = (after.deviceWrites - before.deviceWrites) / c.duration.Seconds()
 		m.anon = float64(anon) / (1 << 20)
-		return m, errors.Join(err, countersErr, anonErr)
+		return m, errors.Join(err, countersErr, anonErr, turnover.check())
 	})
 }
 
 // tailCounters are totals since a broker's start. syncs is 0 for Apache.
 type tailCounters struct {
-	cpu, jit                     time.Duration // cpu is without the JIT compiler's time
-	syncs, deviceBytes, logBytes float64
+	cpu, jit                  time.Duration // cpu is without the JIT compiler's time
+	syncs, logBytes           float64
+	deviceBytes, deviceWrites float64
 }
 
 func (s *side) readCounters(ctx context.Context) (now tailCounters, _ error) {
@@ -235,7 +264,7 @@ func (s *side) readCounters(ctx context.Context) (now tailCounters, _ error) {
 	device, deviceErr := s.served()
 	metrics, scrapeErr := s.scrape()
 	jit := s.jitCPU()
-	now = tailCounters{cpu: cpu - jit, jit: jit, deviceBytes: device.writtenBytes}
+	now = tailCounters{cpu: cpu - jit, jit: jit, deviceBytes: device.writtenBytes, deviceWrites: device.writes}
 	now.logBytes, _ = strconv.ParseFloat(info["commitLogMaxOffset"], 64)
 	_, syncs, _ := strings.Cut(metrics, "\nperegrine_syncs_total ")
 	_, _ = fmt.Sscan(syncs, &now.syncs)
@@ -259,7 +288,7 @@ func (s *side) scrape() (string, error) {
 func (m sample) describeTail() string {
 	text := fmt.Sprintf("p50 %.2f  p99 %.2f  p99.9 %.2f  max %.1f ms", m.p50, m.p99, m.p999, m.slowest) +
 		fmt.Sprintf(" (control %.2f, %.2f, %.2f, %.1f)", m.controlP50, m.controlP99, m.controlP999, m.controlSlowest) +
-		fmt.Sprintf("  %.0f µs  %.2f syncs  %.2f × log  %.0f MiB", m.cpu, m.syncs, m.amplification, m.anon)
+		fmt.Sprintf("  %.0f µs  %.2f syncs  %.2f × log  %.0f writes/s  %.0f MiB", m.cpu, m.syncs, m.amplification, m.writes, m.anon)
 	return strings.Join(append([]string{text}, m.spikes...), "\n    ")
 }
 
@@ -292,7 +321,7 @@ func (rep *productionReport) tailSections() string {
 	text := rep.section("The tail of the delivery latency", (*row).isTail, tailColumns...) +
 		rep.section("The costs in the rows of the tail", (*row).isTail,
 			field("CPU per message, µs", "cpu"), field("syncs per message", "syncs"),
-			field("bytes to the device ÷ log", "amplification"), field("RssAnon, MiB", "anon"))
+			field("bytes to the device ÷ log", "amplification"), field("writes per second", "writes"), field("RssAnon, MiB", "anon"))
 	if len(rep.spikes) > 0 {
 		text += "\n### peregrine's worst spikes in the rows of the tail\n\n- " + strings.Join(rep.spikes, "\n- ") + "\n"
 	}

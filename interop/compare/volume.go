@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -137,21 +138,22 @@ func checkRunning(p *interop.Process) error {
 	}
 }
 
-// configureDevice gives the loop device the settings of a cloud volume. The kernel would keep them
-// for the next user of the device, so the cleanup restores the old settings.
+// configureDevice gives the loop device the settings of a cloud volume.
 func (s *side) configureDevice() error {
-	for _, setting := range [][2]string{{"max_sectors_kb", "256"}, {"read_ahead_kb", "128"}, {"write_cache", "write through"}} {
-		file := filepath.Join(s.volume.sysfs, "queue", setting[0])
-		old, err := os.ReadFile(file)
-		if err != nil {
-			return err
-		}
-		s.later(func() error { return os.WriteFile(file, old, 0) })
-		if err := os.WriteFile(file, []byte(setting[1]), 0); err != nil {
-			return err
-		}
+	return errors.Join(s.setDevice("max_sectors_kb", "256"), s.setDevice("read_ahead_kb", "128"),
+		s.setDevice("write_cache", "write through"))
+}
+
+// setDevice changes a setting of the loop device. The kernel would keep the setting for the next
+// user of the device, so the cleanup restores the old value.
+func (s *side) setDevice(name, value string) error {
+	file := filepath.Join(s.volume.sysfs, "queue", name)
+	old, err := os.ReadFile(file)
+	if err != nil {
+		return err
 	}
-	return nil
+	s.later(func() error { return os.WriteFile(file, old, 0) })
+	return os.WriteFile(file, []byte(value), 0)
 }
 
 // limit does nothing on the local disk, for which v is nil.
