@@ -36,5 +36,9 @@ func TestLowestCgroupLimitCounts(t *testing.T) {
 		if limit, used, ok := cgroupMemory(root); limit != c.limit || used != c.used || ok != (c.limit > 0) {
 			t.Errorf("%s: limit %d, used %d, ok %v", name, limit, used, ok)
 		}
+		_, throttle, err := dirtyLimitsIn(root)
+		if isWithinLimit := throttle <= c.limit; err != nil || isWithinLimit != (c.limit > 0) {
+			t.Errorf("%s: writers are throttled at %d dirty bytes; %v", name, throttle, err)
+		}
 	}
 }

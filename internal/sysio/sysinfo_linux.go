@@ -185,11 +185,19 @@ func BootID() (string, error) {
 }
 
 // DirtyLimits estimates the dirty bytes at which the kernel starts background writeback and at
-// which it throttles writers. The real limits vary with available memory.
-func DirtyLimits() (background, throttle int64, err error) {
+// which it throttles writers. The real limits vary with available memory. In a container they are
+// shares of the container's memory limit.
+func DirtyLimits() (background, throttle int64, err error) { return dirtyLimitsIn("/") }
+
+// dirtyLimitsIn looks for the cgroup below fsRoot.
+func dirtyLimitsIn(fsRoot string) (background, throttle int64, err error) {
 	avail, err := procField("/proc/meminfo", "MemAvailable:")
 	if err != nil {
 		return 0, 0, err
+	}
+	share := 1.0
+	if limit, _, ok := cgroupMemory(fsRoot); ok && limit < avail {
+		share = float64(limit) / float64(avail)
 	}
 	if background, err = dirtyLimit("dirty_background", avail); err != nil {
 		return 0, 0, err
@@ -197,7 +205,7 @@ func DirtyLimits() (background, throttle int64, err error) {
 	if throttle, err = dirtyLimit("dirty", avail); err != nil {
 		return 0, 0, err
 	}
-	return background, throttle, nil
+	return int64(share * float64(background)), int64(share * float64(throttle)), nil
 }
 
 func dirtyLimit(name string, avail int64) (int64, error) {
