@@ -125,7 +125,7 @@ func New(o Options) *Node {
 		origins:   o.Report.Origins,
 		signals:   make(chan os.Signal, 2),
 		live:      config.NewLive(o.Config, o.Report.Origins),
-		machine:   Machine{FS: sysio.OS{}},
+		machine:   Machine{FS: sysio.OS{WritesSteadily: true}},
 		listening: make(chan struct{}),
 		fatal:     make(chan error, 1),
 	}

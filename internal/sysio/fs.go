@@ -94,15 +94,6 @@ type File interface {
 	Close() error
 }
 
-// StartWriteback asks the kernel to start writing f's dirty pages, where the platform supports it.
-// It makes nothing durable, and a write-back error is still reported by the next Datasync.
-func StartWriteback(f File) error {
-	if w, ok := f.(interface{ startWriteback() error }); ok {
-		return w.startWriteback()
-	}
-	return nil
-}
-
 // Mapping is a shared mapping of the start of a file. Offsets and lengths are in bytes. A range
 // outside the mapping fails with ErrRange.
 type Mapping interface {
@@ -120,9 +111,15 @@ type Mapping interface {
 	Populate(off, n int64) error
 	// AdviseRandom hints that a fault in [off, off+n) should not trigger readahead.
 	AdviseRandom(off, n int64) error
-	// BoundReadAhead hints that a fault in [off, off+n) should read at most 2 MiB. Some devices
-	// read ahead 8 MiB, and zeroing that much occupies a CPU for up to 15 ms.
+	// BoundReadAhead undoes AdviseRandom, but hints that a fault in [off, off+n) should read at
+	// most 2 MiB. Some devices read ahead 8 MiB, and zeroing that much occupies a CPU for up to 15
+	// ms.
 	BoundReadAhead(off, n int64) error
+	// FolioBytesMax returns the size of the largest folio that read-ahead creates, a power of two.
+	FolioBytesMax() int64
+	// Split asks the kernel to split the folio at off into single pages. The kernel declines while
+	// the folio is dirty.
+	Split(off int64) error
 	// Fetch starts reading [off, off+n) in the background (MADV_WILLNEED). Without it, Populate
 	// reads page by page after AdviseRandom.
 	Fetch(off, n int64) error

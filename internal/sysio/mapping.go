@@ -74,12 +74,16 @@ func touch(b []byte) {
 }
 
 func (m *osMapping) AdviseRandom(off, n int64) error {
-	return m.onPages("madvise", off, n, func(b []byte) error { return unix.Madvise(b, unix.MADV_RANDOM) })
+	return m.onPages("madvise", off, n, adviseRandom)
 }
 
 func (m *osMapping) BoundReadAhead(off, n int64) error {
 	return m.onPages("madvise", off, n, func(b []byte) error { return boundReadAhead(m.path, b) })
 }
+
+func (m *osMapping) FolioBytesMax() int64 { return folioBytesMax(m.path) }
+
+func (m *osMapping) Split(off int64) error { return m.onPages("madvise", off, 1, splitFolio) }
 
 // Fetch implements Mapping.
 func (m *osMapping) Fetch(off, n int64) error {

@@ -16,12 +16,16 @@ import (
 )
 
 // OS is the file system of the machine. Its zero value is ready.
-type OS struct{}
+type OS struct {
+	// WritesSteadily keeps files from reaching the device in bursts; see writeback.go. A command
+	// that has the device to itself is quicker without it.
+	WritesSteadily bool
+}
 
 var _ FS = OS{}
 
 // OpenFile implements FS.
-func (OS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
+func (o OS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
 	if locked, ok := processWideLocks.Load(path); ok {
 		return borrowedFile{locked.(*osFile)}, nil
 	}
@@ -34,7 +38,9 @@ func (OS) OpenFile(path string, flag int, perm fs.FileMode) (File, error) {
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: path, Err: err}
 	}
-	return &osFile{f: os.NewFile(uintptr(fd), path), fd: fd, writable: flag&(os.O_RDWR|os.O_WRONLY) != 0}, nil
+	file := &osFile{f: os.NewFile(uintptr(fd), path), fd: fd, writable: flag&(os.O_RDWR|os.O_WRONLY) != 0}
+	file.isSteady.Store(o.WritesSteadily)
+	return file, nil
 }
 
 // BootID identifies the current boot, and with it the lifetime of the page cache.
@@ -185,6 +191,10 @@ type osFile struct {
 	closed   bool
 	writable bool
 
+	isSteady   atomic.Bool           // WriteAt passes the file to the device; see writeback.go
+	dirtyBytes atomic.Int64          // written since the last step of that, or the last sync
+	lost       atomic.Pointer[error] // see lostWrites
+
 	// probe is a mapping of the file for IsCached, or nil. It is never accessed, and takes no
 	// memory.
 	probe     []byte
@@ -214,11 +224,9 @@ func (o *osFile) ReadCachedAt(p []byte, off int64) int {
 	return n
 }
 
-func (o *osFile) WriteAt(p []byte, off int64) (int, error) { return o.f.WriteAt(p, off) }
-
 func (o *osFile) Truncate(size int64) error { return o.f.Truncate(size) }
 
-func (o *osFile) Sync() error { return o.f.Sync() }
+func (o *osFile) Sync() error { return cmp.Or(o.f.Sync(), o.lostWrites()) }
 
 func (o *osFile) AdviseRandom() error { return o.advise(true) }
 
@@ -314,7 +322,8 @@ func allocateByWriting(f interface {
 func nextPage(off int64) int64 { return off&^(PageSize-1) + PageSize }
 
 func (o *osFile) Datasync() error {
-	return o.onDescriptor("fdatasync", func() error { return datasync(o.fd) })
+	o.dirtyBytes.Store(0)
+	return cmp.Or(o.onDescriptor("fdatasync", func() error { return datasync(o.fd) }), o.lostWrites())
 }
 
 func (o *osFile) Size() (int64, error) {
@@ -345,6 +354,7 @@ func (o *osFile) Map(length int64) (Mapping, error) {
 	if err != nil {
 		return nil, o.fail("mmap", err)
 	}
+	o.isSteady.Store(false)
 	return &osMapping{path: o.f.Name(), data: data, writable: o.writable}, nil
 }
 

@@ -24,6 +24,14 @@ func readCached(int, []byte, int64) (int, error) { return 0, errors.ErrUnsupport
 
 func boundReadAhead(string, []byte) error { return errors.ErrUnsupported }
 
+func adviseRandom(b []byte) error { return unix.Madvise(b, unix.MADV_RANDOM) }
+
+func folioBytesMax(string) int64 { return PageSize }
+
+func splitFolio([]byte) error { return errors.ErrUnsupported }
+
+func (o *osFile) continueWriteback() error { return nil }
+
 func populateWrite([]byte) error { return unix.ENOSYS }
 
 func resident([]byte) bool { return true }

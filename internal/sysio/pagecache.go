@@ -20,16 +20,3 @@ func StartRead(f File, off, n int64) {
 		r.startRead(off, n)
 	}
 }
-
-// WriteBack writes the dirty pages among the n bytes of f at off and waits for the device, where
-// the platform supports it. If n is 0, the range ends with the file. It makes nothing durable, but
-// leaves less for the next sync to do.
-//
-// Treat an error like a failed sync. The kernel reports a failed write only once, so the next sync
-// of f could succeed although the pages are lost.
-func WriteBack(f File, off, n int64) error {
-	if w, ok := f.(interface{ WriteBack(off, n int64) error }); ok {
-		return w.WriteBack(off, n)
-	}
-	return nil
-}

@@ -57,16 +57,23 @@ func (o *osFile) startRead(off, n int64) {
 
 // WriteBack implements the function of that name.
 func (o *osFile) WriteBack(off, n int64) error {
-	err := o.syncFileRange(off, n, unix.SYNC_FILE_RANGE_WRITE|unix.SYNC_FILE_RANGE_WAIT_AFTER)
+	return o.syncFileRange(off, n, unix.SYNC_FILE_RANGE_WRITE|unix.SYNC_FILE_RANGE_WAIT_AFTER)
+}
+
+// StartWriteback implements the function of that name.
+func (o *osFile) StartWriteback(off, n int64) error {
+	return o.syncFileRange(off, n, unix.SYNC_FILE_RANGE_WRITE)
+}
+
+func (o *osFile) continueWriteback() error {
+	return o.syncFileRange(0, 0, unix.SYNC_FILE_RANGE_WAIT_BEFORE|unix.SYNC_FILE_RANGE_WRITE)
+}
+
+func (o *osFile) syncFileRange(off, n int64, flags int) error {
+	err := o.onDescriptor("sync_file_range", func() error { return unix.SyncFileRange(o.fd, off, n, flags) })
 	isRefusedBySandbox := errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.EPERM) || errors.Is(err, unix.EINVAL)
 	if isRefusedBySandbox {
 		return nil
 	}
 	return err
-}
-
-func (o *osFile) startWriteback() error { return o.syncFileRange(0, 0, unix.SYNC_FILE_RANGE_WRITE) }
-
-func (o *osFile) syncFileRange(off, n int64, flags int) error {
-	return o.onDescriptor("sync_file_range", func() error { return unix.SyncFileRange(o.fd, off, n, flags) })
 }

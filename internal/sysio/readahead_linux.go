@@ -4,6 +4,7 @@ package sysio
 
 import (
 	"fmt"
+	"math/bits"
 
 	"golang.org/x/sys/unix"
 )
@@ -11,21 +12,41 @@ import (
 // largeFolioBytes is the most that one fault reads in a MADV_HUGEPAGE mapping.
 const largeFolioBytes = 2 << 20
 
-// boundReadAhead limits faults in b to one huge page if the device would read ahead more. It does
-// nothing without 2 MiB huge pages, or on kernels that would then read single pages.
+// boundReadAhead lets faults in b read ahead, but only one huge page if the device would read ahead
+// more. That limit needs 2 MiB huge pages, and a kernel that does not then read single pages.
 func boundReadAhead(path string, b []byte) error {
-	ahead, err := readAheadOf(path)
-	if err != nil || ahead <= largeFolioBytes {
-		return err
-	}
-	huge, err := readNumber("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
-	if err != nil || huge > largeFolioBytes || !kernelAtLeast(5, 18) {
-		return err
+	ahead, _ := readAheadOf(path)
+	huge, _ := readNumber("/sys/kernel/mm/transparent_hugepage/hpage_pmd_size")
+	if ahead <= largeFolioBytes || huge != largeFolioBytes || !kernelAtLeast(5, 18) {
+		return unix.Madvise(b, unix.MADV_NORMAL)
 	}
 	if err := unix.Madvise(b, unix.MADV_HUGEPAGE); err != nil {
 		return err
 	}
 	return unix.Madvise(b, unix.MADV_RANDOM)
+}
+
+func adviseRandom(b []byte) error {
+	_ = unix.Madvise(b, unix.MADV_NOHUGEPAGE) // fails on a kernel without huge pages
+	return unix.Madvise(b, unix.MADV_RANDOM)
+}
+
+// folioBytesMax assumes the largest size for a device whose read-ahead is unknown.
+func folioBytesMax(path string) int64 {
+	ahead, err := readAheadOf(path)
+	if err != nil {
+		return largeFolioBytes
+	}
+	return 1 << (bits.Len64(uint64(min(max(ahead, osPageSize), largeFolioBytes))) - 1)
+}
+
+// splitFolio marks one page as cold. The kernel tracks that for whole folios, and so first splits
+// the folio of the page. It ignores a page that is not mapped.
+func splitFolio(page []byte) error {
+	if err := unix.Madvise(page, unix.MADV_POPULATE_READ); err != nil {
+		return err
+	}
+	return unix.Madvise(page, unix.MADV_COLD)
 }
 
 // kernelAtLeast reports whether the kernel is version major.minor or later.

@@ -72,6 +72,9 @@ func (t *Table) Flush(leastPages int) error {
 		}
 		return err
 	}))
+	if lost := t.lostWrites.Load(); lost != nil {
+		err = errors.Join(err, *lost)
+	}
 	if err != nil {
 		t.syncFailed.Store(true)
 		return fmt.Errorf("store: sync consume queues: %w", err)
@@ -127,7 +130,7 @@ func (p *flushPass) writeBack(file sysio.File) error {
 	if p.pacer.HasProducers() && time.Since(p.began) < pacedFlushMax {
 		return p.pacer.WriteBack(file, 0, 0)
 	}
-	_ = sysio.StartWriteback(file) // the sync reports any error
+	_ = sysio.StartWriteback(file, 0, 0) // the sync reports any error
 	return nil
 }
 

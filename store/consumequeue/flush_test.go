@@ -203,6 +203,7 @@ func TestFlushOfManyQueuesReportsFailures(t *testing.T) {
 		syncFailed bool
 	}{
 		{faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue/T/*0/*"}, false},
+		{faultfs.Fault{Op: faultfs.OpWrite, Path: "/s/consumequeue/T/40/*", Err: sysio.ErrWriteBack}, true},
 		{faultfs.Fault{Op: faultfs.OpDatasync, Path: "/s/consumequeue/T/40/*"}, true},
 		{faultfs.Fault{Op: faultfs.OpSyncDir, Path: "/s/consumequeue/T/40"}, true},
 	} {

@@ -52,6 +52,7 @@ type Table struct {
 
 	syncMu      sync.Mutex // serializes Flush, Delete and renumber; taken before Queue.writeMu
 	syncFailed  atomic.Bool
+	lostWrites  atomic.Pointer[error] // a sysio.ErrWriteBack, with which each later Flush fails
 	renumberErr atomic.Pointer[error] // fails all later appends, because a queue is half moved
 	dirtyMu     sync.Mutex            // leaf lock
 	dirtyQueues []*Queue

@@ -293,6 +293,10 @@ func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 	if err == nil {
 		return nil
 	}
+	if errors.Is(err, sysio.ErrWriteBack) {
+		// The descriptor that remembers the error may be closed before the next Flush.
+		q.table.lostWrites.Store(&err)
+	}
 	if sysio.IsNoSpace(err) {
 		return base.DiskFull(q.table.fsys, q.path(key), q.table.set.Current().Reject, err)
 	}

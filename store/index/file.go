@@ -38,6 +38,8 @@ type indexWriter struct {
 	data    []byte
 	header  format.IndexHeader // published as indexFile.header once per Add
 	synced  int32              // items below it are durable
+	// writtenBack is the file offset up to which writeBackItems has passed the items to the device.
+	writtenBack int64
 	// slots is the current content of the file up to its first item, at the same offsets, but
 	// without the header. It is not on Go's heap, where the collector would allow as much garbage
 	// again.
@@ -162,6 +164,19 @@ func (w *indexWriter) add(phy message.PhyOffset, stored message.Millis, hashes [
 
 // writeHeader puts the header into the mapping.
 func (w *indexWriter) writeHeader() { w.header.Encode(w.data) }
+
+// writeBackItems passes the full pages of items to the device, once they have sysio.WriteBackBytes.
+// It does not wait for the device, because the log is far larger and sets the pace.
+func (w *indexWriter) writeBackItems() {
+	from := max(w.writtenBack, w.geo.ItemAt(int64(w.synced)))
+	to := w.geo.ItemAt(int64(w.header.Count)) &^ (sysio.PageSize - 1)
+	if to-from < sysio.WriteBackBytes {
+		return
+	}
+	w.writtenBack = to
+	_ = w.mapping.Forget(from, to-from)             // see syncPart
+	_ = sysio.StartWriteback(w.file, from, to-from) // the next sync reports any error
+}
 
 // sync makes the items and the header durable and, with withSlots, the slots too.
 func (w *indexWriter) sync(pacer *base.Pacer, withSlots bool) error {

@@ -158,6 +158,9 @@ func (x *Index) Add(records []Record) (int, error) {
 		newest.header = x.w.header
 	}
 	x.mu.Unlock()
+	if x.w != nil {
+		x.w.writeBackItems()
+	}
 	return done, err
 }
 

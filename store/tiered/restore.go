@@ -298,7 +298,7 @@ func (r *restorer) writeLog(names []name) error {
 					}
 					if _, err = file.WriteAt(buf, round.From-start); err == nil {
 						// The disk works during the next download, which shortens the final sync.
-						_ = sysio.StartWriteback(file)
+						_ = sysio.StartWriteback(file, 0, 0)
 						r.progress(round.To-r.begin, r.last.To-r.begin)
 					}
 					return err

@@ -524,6 +524,10 @@ func (m *faultMapping) AdviseRandom(off, n int64) error { return m.hint(off, n) 
 
 func (m *faultMapping) BoundReadAhead(off, n int64) error { return m.hint(off, n) }
 
+func (m *faultMapping) FolioBytesMax() int64 { return sysio.PageSize }
+
+func (m *faultMapping) Split(off int64) error { return m.hint(off, 1) }
+
 func (m *faultMapping) Fetch(off, n int64) error { return m.hint(off, n) }
 
 func (m *faultMapping) Resident(off, n int64) bool {
