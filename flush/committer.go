@@ -21,6 +21,10 @@ type Log interface {
 	// must make progress. If it fails, nothing it covered counts as durable. Only the flusher calls
 	// it.
 	Sync(to message.PhyOffset) (upTo message.PhyOffset, err error)
+
+	// WriteBack passes the appended data to the device and waits for it, without making it durable.
+	// A failure counts as a failed sync. Only the flusher calls it.
+	WriteBack() error
 }
 
 // Options controls when a Committer syncs. A zero duration or size disables that trigger.
@@ -34,6 +38,9 @@ type Options struct {
 
 	// TailBytesMax bounds Committer.TailBytes, half of which triggers a sync ahead of schedule.
 	TailBytesMax int64
+
+	// WriteBackBytes is the growth of the log after which ASYNC_FLUSH calls Log.WriteBack.
+	WriteBackBytes int64
 
 	// Logger reports a failed sync. It may be nil.
 	Logger *slog.Logger
@@ -51,6 +58,10 @@ type Pace struct {
 	// ThoroughInterval (flushCommitLogThoroughInterval, 10 s) is the age at which unflushed data is
 	// synced regardless of LeastPages.
 	ThoroughInterval time.Duration
+
+	// LossWindow is the age at which data should be durable, whatever the other fields say. Its
+	// sync begins early enough to end by then.
+	LossWindow time.Duration
 }
 
 // awake is the value of wakeAt while the flusher is running. It exceeds every real offset.

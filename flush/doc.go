@@ -12,7 +12,8 @@
 // There is no batching window. In SYNC_FLUSH, syncs run back to back under load and a group
 // consists of the appends made during the previous sync. A single client waits for exactly one
 // sync, because records that no client waits for begin none; see [Committer.RequestLater]. For
-// ASYNC_FLUSH, see [Options].
+// ASYNC_FLUSH, see [Pace]. Between its syncs the log is written back in small steps, so that no
+// sync sends a burst to the device; see internal/sysio/writeback.go.
 //
 // A failed sync is final. The kernel may mark pages clean that never reached the disk, so a
 // successful retry would prove nothing. The error is sticky and no further sync is attempted.

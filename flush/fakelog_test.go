@@ -60,6 +60,8 @@ func (l *fakeLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	return covers + a.skew, nil
 }
 
+func (l *fakeLog) WriteBack() error { return nil }
+
 // append writes n bytes and returns their end.
 func (l *fakeLog) append(n int64) message.PhyOffset { return message.PhyOffset(l.wrote.Add(n)) }
 

@@ -1,6 +1,8 @@
 package flush
 
 import (
+	"cmp"
+	"math"
 	"time"
 
 	"peregrine/internal/message"
@@ -15,6 +17,14 @@ type flusher struct {
 	dirtySince time.Time
 	// nextCheck is when LeastPages is next evaluated.
 	nextCheck time.Time
+	// slowSync is the time of the slowest of the recent syncs.
+	slowSync time.Duration
+
+	// The end of the log at the last writeback, the time at which that began, and the time of all
+	// writebacks since the last sync.
+	wroteBack   int64
+	wroteBackAt time.Time
+	writingBack time.Duration
 }
 
 func (c *Committer) run() {
@@ -23,21 +33,25 @@ func (c *Committer) run() {
 	f.timer.Stop()
 	for !c.stopping.Load() {
 		due, wakeAt, sleep := c.decide(&f)
-		if !due {
+		isHealthy := true
+		switch {
+		case due:
+			// Data that is appended during this sync is not covered by it, so its age counts from
+			// now. If nothing is appended, decide resets these times.
+			f.dirtySince = time.Now()
+			f.nextCheck = f.dirtySince.Add(c.pace.Load().Interval)
+			isHealthy = c.sync(&f)
+		case c.syncFlush.Load() || c.opts.WriteBackBytes == 0:
 			c.park(&f, wakeAt, sleep)
-			continue
+		default:
+			isHealthy = c.writeBackOrPark(&f, wakeAt, sleep)
 		}
-
-		// Data that is appended during this sync is not covered by it, so its age counts from now.
-		// If nothing is appended, decide resets these times.
-		f.dirtySince = time.Now()
-		f.nextCheck = f.dirtySince.Add(c.pace.Load().Interval)
-		if !c.sync() {
+		if !isHealthy {
 			return
 		}
 	}
 	for end := c.log.Wrote(); c.Flushed() < end; {
-		if !c.sync() {
+		if !c.sync(&f) {
 			return
 		}
 	}
@@ -70,11 +84,12 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 		f.dirtySince = now
 		f.nextCheck = now.Add(pace.Interval)
 	}
-	sleep = time.Duration(1<<63 - 1)
-	if pace.ThoroughInterval > 0 {
-		if sleep = f.dirtySince.Add(pace.ThoroughInterval).Sub(now); sleep <= 0 {
-			return true, 0, 0
-		}
+	ageMax := cmp.Or(pace.ThoroughInterval, math.MaxInt64)
+	if pace.LossWindow > 0 {
+		ageMax = min(ageMax, pace.LossWindow-lossWindowMargin-2*f.slowSync)
+	}
+	if sleep = ageMax - now.Sub(f.dirtySince); sleep <= 0 {
+		return true, 0, 0
 	}
 	if pace.Interval > 0 {
 		if !now.Before(f.nextCheck) {
@@ -86,6 +101,31 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 		sleep = min(sleep, f.nextCheck.Sub(now))
 	}
 	return false, early, sleep
+}
+
+// writeBackOrPark passes the time between two syncs of ASYNC_FLUSH. It writes the log back whenever
+// that has grown by Options.WriteBackBytes, and otherwise parks. It returns false if a writeback
+// failed.
+func (c *Committer) writeBackOrPark(f *flusher, wakeAt int64, sleep time.Duration) bool {
+	wrote := c.log.Wrote()
+	dueAt := max(f.wroteBack, c.flushed.Load()) + c.opts.WriteBackBytes
+	if int64(wrote) < dueAt {
+		c.park(f, min(wakeAt, dueAt), sleep)
+		return true
+	}
+	if rest := writeBackIntervalMin - time.Since(f.wroteBackAt); rest > 0 {
+		c.park(f, wakeAt, min(sleep, rest))
+		return true
+	}
+	f.wroteBack = int64(wrote)
+	f.wroteBackAt = time.Now()
+	began := c.counters.begin(true)
+	err := c.log.WriteBack()
+	f.writingBack += c.counters.end(began)
+	if err != nil {
+		c.fail(&SyncError{From: c.Flushed(), To: wrote, Cause: err})
+	}
+	return err == nil
 }
 
 // park sleeps until a request reaches wakeAt, Wait or Stop is called, or sleep elapses.
@@ -130,7 +170,7 @@ func (c *Committer) reached(wakeAt int64) bool {
 }
 
 // sync performs one sync and notifies subscribers and waiters. It returns false if the sync failed.
-func (c *Committer) sync() bool {
+func (c *Committer) sync(f *flusher) bool {
 	from := c.Flushed()
 	// This sync covers the records of RequestLater so far. Stop the timer first: in the other
 	// order, this could stop the timer of a record that comes in between, and leave hasLater set
@@ -142,9 +182,10 @@ func (c *Committer) sync() bool {
 	// Read the end before the sync begins. Data that is appended during the sync may not be
 	// durable, and must not be acknowledged.
 	to := c.log.Wrote()
-	began := c.counters.begin(int64(to - from))
+	began := c.counters.begin(int64(to)-max(int64(from), f.wroteBack) >= fullBatchBytes)
 	upTo, err := c.log.Sync(to)
 	took := c.counters.end(began)
+	c.counters.countSync(took)
 	upTo = min(upTo, to)
 	if err == nil && upTo <= from {
 		err = errNoProgress
@@ -153,7 +194,10 @@ func (c *Committer) sync() bool {
 		c.fail(&SyncError{From: from, To: to, Cause: err})
 		return false
 	}
-	c.learnSpeed(int64(upTo-from), took)
+	c.learnSpeed(int64(upTo-from), took+f.writingBack)
+	f.writingBack = 0
+	// The cap keeps one stall of the disk from being followed by hundreds of early syncs.
+	f.slowSync = min(max(took, f.slowSync*7/8), c.pace.Load().LossWindow)
 	c.flushed.Store(int64(upTo))
 	for _, notify := range c.subscribers {
 		notify(upTo, nil)

@@ -10,6 +10,14 @@ const (
 	// laterMax is how long a record of RequestLater waits for the sync of another record.
 	laterMax = 10 * time.Millisecond
 
+	// lossWindowMargin is the part of Pace.LossWindow that is left for a late timer, and for a
+	// writeback that is running when the sync is due.
+	lossWindowMargin = 10 * time.Millisecond
+
+	// writeBackIntervalMin lets the writebacks grow with the rate of a fast disk. A thousand small
+	// writebacks each second would take CPU time from the event loops.
+	writeBackIntervalMin = 4 * time.Millisecond
+
 	// BucketCount is the size of the sync duration histogram; see Bounds.
 	BucketCount = 21
 

@@ -17,11 +17,11 @@ type Stats struct {
 	// Syncs includes those that failed.
 	Syncs     int64 `metric:"syncs_total" help:"syncs of the log"`
 	TotalNs   int64 // sum of all durations
-	RunningNs int64 // age of the running sync, or 0; reveals a stalled disk
+	RunningNs int64 // age of the running sync or writeback, or 0; reveals a stalled disk
 
-	// Busy is the time of all syncs, including the running one.
+	// Busy is the time of all syncs and writebacks, including the running one.
 	Busy        time.Duration
-	FullBatches time.Duration `metric:"sync_full_batch_seconds_total" help:"time in syncs of at least 2 MiB; unlike the time in all syncs, it shows how close the disk is to its limit"`
+	FullBatches time.Duration `metric:"sync_full_batch_seconds_total" help:"time in writebacks of the log and in syncs of at least 2 MiB; it shows how close the disk is to its limit"`
 
 	// Buckets counts syncs by duration and is not cumulative; see Bounds.
 	Buckets [BucketCount]int64
@@ -38,15 +38,16 @@ func bucketOf(ns int64) int { return stagetime.Bucket(ns, bucketUnitNs, BucketCo
 // counters are written by the flusher.
 type counters struct {
 	syncs, totalNs    atomic.Int64
+	endedNs           atomic.Int64 // the time of the syncs and writebacks that have ended
 	buckets           [BucketCount]atomic.Int64
 	busy, fullBatches stagetime.Timer
 }
 
-// begin and end enclose a sync. Their times are results of stagetime.Now.
-func (c *counters) begin(bytes int64) (began int64) {
+// begin and end enclose a sync or a writeback. Their times are results of stagetime.Now.
+func (c *counters) begin(isFullBatch bool) (began int64) {
 	began = stagetime.Now()
 	c.busy.Set(true, began)
-	c.fullBatches.Set(bytes >= fullBatchBytes, began)
+	c.fullBatches.Set(isFullBatch, began)
 	return began
 }
 
@@ -54,23 +55,27 @@ func (c *counters) end(began int64) time.Duration {
 	ns := stagetime.Now() - began
 	c.busy.Set(false, began+ns)
 	c.fullBatches.Set(false, began+ns)
-	c.syncs.Add(1)
-	c.totalNs.Add(ns)
-	c.buckets[bucketOf(ns)].Add(1)
+	c.endedNs.Add(ns)
 	return time.Duration(ns)
+}
+
+func (c *counters) countSync(took time.Duration) {
+	c.syncs.Add(1)
+	c.totalNs.Add(int64(took))
+	c.buckets[bucketOf(int64(took))].Add(1)
 }
 
 // Stats returns the counters. It is safe for concurrent use and briefly locks the waiter list.
 func (c *Committer) Stats() Stats {
 	s := Stats{
 		Flushed: c.Flushed(),
-		// Read Busy before TotalNs. Otherwise syncs that end in between would add to RunningNs.
+		// Read Busy before endedNs. Otherwise syncs that end in between would add to RunningNs.
 		Busy: c.counters.busy.Total(), FullBatches: c.counters.fullBatches.Total(),
 		Syncs:   c.counters.syncs.Load(),
 		TotalNs: c.counters.totalNs.Load(),
 	}
 	if c.counters.busy.Running() {
-		s.RunningNs = max(1, int64(s.Busy)-s.TotalNs)
+		s.RunningNs = max(1, int64(s.Busy)-c.counters.endedNs.Load())
 	}
 	for i := range s.Buckets {
 		s.Buckets[i] = c.counters.buckets[i].Load()

@@ -8,7 +8,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strconv"
 	"time"
 
 	"peregrine/internal/config"
@@ -77,9 +76,8 @@ func (n *Node) lossWindow() string {
 	if n.cfg.SyncFlushed() {
 		return "SYNC_FLUSH: acknowledged messages survive kill -9 and power cuts"
 	}
-	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut can lose the last " +
-		strconv.FormatInt(n.cfg.FlushIntervalCommitLog, 10) + " ms, or " + strconv.FormatInt(n.cfg.FlushCommitLogThoroughInterval, 10) +
-		" ms at low message rates, plus the time of one sync"
+	return "ASYNC_FLUSH: acknowledged messages survive kill -9; a power cut can lose the last " + n.cfg.LossWindow().String() +
+		", or more while the disk is too slow"
 }
 
 // printBootLine prints a line of Apache's startup classes, for which scripts and Testcontainers

@@ -161,7 +161,7 @@ func settingsOf(c *config.Config) (base.Settings, error) {
 		IndexWrite:     c.MessageIndexEnable && c.IndexFileWriteEnable,
 		IndexRead:      c.IndexFileReadEnable,
 		SyncFlush:      c.SyncFlushed(),
-		Pwrite:         c.WriteWithoutMmap || c.SyncFlushed(),
+		Pwrite:         c.WriteWithoutMmap,
 		ReadAhead:      c.DataReadAheadEnable,
 		Small:          c.Dev,
 		Warm:           c.WarmMapedFileEnable,

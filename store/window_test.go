@@ -102,7 +102,7 @@ func TestMappingSettings(t *testing.T) {
 	if set := of("warmMapedFileEnable=true", "writeWithoutMmap=true"); !set.Warm || !set.Pwrite {
 		t.Errorf("writeWithoutMmap: %+v", set)
 	}
-	if set := of("flushDiskType=SYNC_FLUSH"); !set.Pwrite {
+	if set := of("flushDiskType=SYNC_FLUSH"); !set.SyncFlush {
 		t.Errorf("SYNC_FLUSH: %+v", set)
 	}
 }

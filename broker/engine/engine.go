@@ -26,6 +26,7 @@ import (
 	"peregrine/flush"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store"
 )
 
@@ -95,7 +96,7 @@ func (e *Engine) newStages(previous *stages) *stages {
 	logger := e.opts.Logger
 	s := &stages{}
 	s.flusher = flush.New(st.CommitLog(), flush.Options{
-		Sync: e.SyncFlush(), Pace: flushPace(cfg), TailBytesMax: e.unflushedMax / 2, Logger: logger,
+		Sync: e.SyncFlush(), Pace: flushPace(cfg), TailBytesMax: e.unflushedMax / 2, WriteBackBytes: sysio.WriteBackBytes, Logger: logger,
 	})
 	s.flusher.Subscribe(e.flushed)
 	s.dispatcher = dispatch.New(dispatch.Options{

@@ -3,6 +3,7 @@ package engine
 import (
 	"errors"
 	"os"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -144,6 +145,40 @@ func TestDeliveryTimesFollowTheConfiguration(t *testing.T) {
 		must(t, e.WaitDispatched(put(t, e, message.ScheduleTopic, "DELAY\x011\x02"), soon()))
 		if u, err := e.store.Queue(message.ScheduleTopic, 0).UnitAt(0); err != nil || int64(u.Tags) != want {
 			t.Errorf("unit %+v, %v, want delivery time %d", u, err, want)
+		}
+	})
+}
+
+// A broker.conf that Apache RocketMQ has rewritten has the intervals of the second case.
+func TestAsyncFlushSyncsALoneMessageWithin100Milliseconds(t *testing.T) {
+	for _, settings := range [][]string{nil, {"flushIntervalCommitLog=500", "flushCommitLogThoroughInterval=10000"}} {
+		synctest.Test(t, func(t *testing.T) {
+			e := start(t, faultfs.New(), Options{}, settings...)
+			end := put(t, e, "T", "")
+			time.Sleep(100 * time.Millisecond)
+			if e.store.Flushed() != end {
+				t.Errorf("with the settings %q, the log is durable up to %d of %d", settings, e.store.Flushed(), end)
+			}
+		})
+	}
+}
+
+func TestAsyncFlushWritesTheLogBackBetweenSyncs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := faultfs.New()
+		e := start(t, disk, Options{})
+		var passed atomic.Int64
+		disk.Observe(func(event faultfs.Event) {
+			if event.Done && event.Op == faultfs.OpWriteBack {
+				passed.Add(event.N)
+			}
+		})
+		for e.store.Wrote() < sysio.WriteBackBytes {
+			put(t, e, "T", "a\x01"+strings.Repeat("x", 30_000))
+		}
+		synctest.Wait()
+		if passed.Load() < sysio.WriteBackBytes || e.store.Flushed() != 0 {
+			t.Errorf("%d bytes were written back, and %d synced", passed.Load(), e.store.Flushed())
 		}
 	})
 }

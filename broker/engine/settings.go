@@ -47,7 +47,7 @@ func unflushedMax(c *config.Config) int64 {
 
 func flushPace(c *config.Config) flush.Pace {
 	return flush.Pace{Interval: time.Duration(c.FlushIntervalCommitLog) * time.Millisecond, LeastPages: int64(c.FlushCommitLogLeastPages),
-		ThoroughInterval: time.Duration(c.FlushCommitLogThoroughInterval) * time.Millisecond}
+		ThoroughInterval: time.Duration(c.FlushCommitLogThoroughInterval) * time.Millisecond, LossWindow: c.LossWindow()}
 }
 
 func checkpointPace(c *config.Config) dispatch.CheckpointPace {

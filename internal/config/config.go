@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"strconv"
+	"time"
 )
 
 // Config is the effective configuration.
@@ -32,7 +33,13 @@ type Config struct {
 	Zone string
 	// ProducerRules is nil except in a separate proxy that sets any of them.
 	ProducerRules *ProducerRules
+	// LongerLossWindow has no key. A test sets it to keep data unsynced for as long as on a slow
+	// disk.
+	LongerLossWindow time.Duration
 }
+
+// LossWindow returns how much of the newest messages a power cut may take with ASYNC_FLUSH.
+func (c *Config) LossWindow() time.Duration { return max(100*time.Millisecond, c.LongerLossWindow) }
 
 // Values of enumerated keys.
 const (

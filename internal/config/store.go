@@ -33,10 +33,10 @@ type StoreConfig struct {
 	MaxMessageSize int `key:"maxMessageSize" default:"4194304" unit:"bytes" range:"1..2147418111" reload:"yes" doc:"maximum body size; frames are limited to 16 MiB regardless"`
 
 	FlushDiskType                     string `key:"flushDiskType" default:"ASYNC_FLUSH" values:"ASYNC_FLUSH|SYNC_FLUSH" guard:"yes" reload:"yes" important:"yes" doc:"SYNC_FLUSH replies after a sync"`
-	FlushIntervalCommitLog            int64  `key:"flushIntervalCommitLog" default:"500" unit:"ms" range:"1..3600000" reload:"yes" important:"yes" doc:"ASYNC_FLUSH: interval between flush checks"`
+	FlushIntervalCommitLog            int64  `key:"flushIntervalCommitLog" default:"500" unit:"ms" range:"1..3600000" reload:"yes" important:"yes" doc:"ASYNC_FLUSH: check interval, if under 100 ms"`
 	FlushCommitLogTimed               bool   `key:"flushCommitLogTimed" default:"true" reload:"yes" important:"yes" pending:"flush wakeups" doc:"ASYNC_FLUSH: flush on a timer and ignore wakeups"`
 	FlushCommitLogLeastPages          int    `key:"flushCommitLogLeastPages" default:"4" unit:"pages of 4096 bytes" range:"0..262144" reload:"yes" doc:"ASYNC_FLUSH: minimum dirty pages to flush"`
-	FlushCommitLogThoroughInterval    int64  `key:"flushCommitLogThoroughInterval" default:"10000" unit:"ms" range:"1..3600000" reload:"yes" doc:"ASYNC_FLUSH: maximum time between flushes"`
+	FlushCommitLogThoroughInterval    int64  `key:"flushCommitLogThoroughInterval" default:"10000" unit:"ms" range:"1..3600000" reload:"yes" doc:"ASYNC_FLUSH: flush limit, if under 100 ms"`
 	WakeFlushWhenPutMessage           bool   `key:"wakeFlushWhenPutMessage" default:"false" reload:"yes" important:"yes" pending:"flush wakeups" doc:"ASYNC_FLUSH: a send wakes the flusher"`
 	SyncFlushTimeout                  int64  `key:"syncFlushTimeout" default:"5000" unit:"ms" range:"1..3600000" reload:"yes" doc:"SYNC_FLUSH: maximum time a send waits for its flush"`
 	FlushIntervalConsumeQueue         int64  `key:"flushIntervalConsumeQueue" default:"1000" unit:"ms" range:"10..3600000" reload:"yes" doc:"interval between ConsumeQueue flush checks"`

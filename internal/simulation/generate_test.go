@@ -203,7 +203,7 @@ func (g *generator) settings() (list []string) {
 		{"enableConsumeQueueExt", "false false true"},
 		{"enabledAppendPropCRC", "false false true"},
 		{"storePathCommitLog", "/store/commitlog /store/commitlog /store/commitlog,/store/log-b"},
-		{"flushCommitLogThoroughInterval", "500 500 2000 10000 30000"},
+		{"flushCommitLogThoroughInterval", "100 500 2000 10000 30000"},
 		{"flushConsumeQueueThoroughInterval", "1000 60000"},
 		{"flushConsumerOffsetInterval", "5000 5000 30000"},
 		{"flushDelayOffsetInterval", "10000 10000 60000"},

@@ -185,6 +185,9 @@ func (n *node) configure(settings ...string) {
 		panic(err)
 	}
 	cfg.BrokerIP2 = cfg.BrokerIP1 // the default would depend on the real machine
+	// Most runs keep data unsynced for longer than a healthy disk does, so that a power cut between
+	// any two steps of a feature finds something to take.
+	cfg.LongerLossWindow = millis(cfg.FlushCommitLogThoroughInterval)
 	cfg.Resolve(config.ThisMachine())
 	n.cfg = cfg
 }

@@ -234,7 +234,7 @@ func (a *allocator) createIn(dir string, start message.PhyOffset) (*mappedFile, 
 		err = l.fsys.SyncDir(dir)
 	}
 	if err == nil {
-		err = f.attach(file, &l.set)
+		err = f.attach(file)
 	} else {
 		file.Close()
 	}

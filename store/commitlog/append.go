@@ -125,7 +125,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 		}
 		l.encode(run)
 	}
-	if l.set.Pwrite {
+	if l.usesPwrite.Load() {
 		l.writePending(batch)
 	}
 	l.recent.add(l.Wrote(), began)
@@ -275,7 +275,7 @@ func failRun(run []Message, err error) {
 
 // reserve is reserveFile for records that are yet to be encoded.
 func (l *CommitLog) reserve(n int64, rank priority) error {
-	if err := l.reserveFile(n, rank); err != nil || !l.set.Pwrite {
+	if err := l.reserveFile(n, rank); err != nil || !l.usesPwrite.Load() {
 		return err
 	}
 	return l.reserveScratch(n)
@@ -398,7 +398,7 @@ func (l *CommitLog) roll(n int64, rank priority) error {
 
 // putBlank writes the end-of-file mark at pos. reserve always leaves space for it.
 func (l *CommitLog) putBlank() error {
-	if l.set.Pwrite {
+	if l.usesPwrite.Load() {
 		return l.writeBlank()
 	}
 	l.encodeBlank(l.curData[l.pos-l.cur.start:])
@@ -413,7 +413,7 @@ func (l *CommitLog) encodeBlank(dst []byte) {
 
 // encode writes a run into the reserved space at pos. The caller holds mu.
 func (l *CommitLog) encode(run []Message) {
-	if l.set.Pwrite {
+	if l.usesPwrite.Load() {
 		l.encodeBuffered(run)
 		return
 	}

@@ -31,7 +31,7 @@ type CommitLog struct {
 
 	// mu is the append lock. It guards the fields up to the padding and every Sequence. The normal
 	// path takes no other lock and makes no system call under it, except one pwrite per batch if
-	// Settings.Pwrite is set.
+	// usesPwrite is set.
 	mu             sync.Mutex
 	appending      stagetime.Timer // runs while an append holds mu
 	awaitingSpace  stagetime.Timer // runs while an append waits for the allocator
@@ -81,6 +81,7 @@ type CommitLog struct {
 	// tickedAt and recentFrom are the write offsets at the last Tick and at the one before.
 	tickedAt   message.PhyOffset
 	recentFrom atomic.Int64
+	growth     atomic.Int64 // their difference
 	// residentFrom is the oldest position that this run has read or written: older pages may not be
 	// in memory.
 	residentFrom message.PhyOffset
@@ -90,6 +91,14 @@ type CommitLog struct {
 
 	syncMu    sync.Mutex // serializes Sync
 	syncedDir atomic.Int64
+	// writtenBack is the end of the last WriteBack; guarded by syncMu.
+	writtenBack message.PhyOffset
+	// meanSyncBytes is a moving average of the bytes in a sync.
+	meanSyncBytes atomic.Int64
+	// largeFoliosTo is the offset from which the page cache has only single pages; see folios.go.
+	largeFoliosTo atomic.Int64
+	// usesPwrite says how records are appended; see pwrite.go. It is stored under mu.
+	usesPwrite atomic.Bool
 
 	isExhausted atomic.Bool // see SetExhausted
 
@@ -111,7 +120,7 @@ type CommitLog struct {
 
 	alloc    *allocator
 	prefault *prefaulter
-	prewrite *prewriter // nil if disabled
+	prewrite *prewriter
 	fdCache  *base.FileCache
 
 	pacer *base.Pacer
@@ -131,19 +140,13 @@ func New(env base.Env, now func() message.Millis) *CommitLog {
 	l := &CommitLog{fsys: env.FS, set: set, logger: env.Logger, now: now, fdCache: env.Files, readAhead: set.ReadAhead}
 	l.files.Store(&fileTable{size: set.SegmentBytes})
 	l.confirmLimit.Store(int64(Unlimited))
-	if !set.SyncFlush {
-		l.syncFrom.Store(int64(Unlimited))
-	}
-	if set.Pwrite {
-		l.scratch = make([]byte, 0, l.scratchBytes())
-	}
+	l.syncFrom.Store(int64(Unlimited))
+	l.SetSyncFlush(set.SyncFlush)
 	l.removing = make(chan struct{}, 1)
 	l.pacer = base.NewPacer()
 	l.alloc = newAllocator(l)
 	l.prefault = newPrefaulter(l)
-	if set.Warm || set.SyncFlush {
-		l.prewrite = newPrewriter(l)
-	}
+	l.prewrite = newPrewriter(l)
 	return l
 }
 
@@ -173,7 +176,7 @@ func (l *CommitLog) Confirmed() message.PhyOffset {
 }
 
 // SetSyncFlush says whether records are confirmed only once they are flushed. Those that are
-// confirmed already stay so.
+// confirmed already stay so. The way of appending and the prewriter follow the mode.
 func (l *CommitLog) SetSyncFlush(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -182,7 +185,14 @@ func (l *CommitLog) SetSyncFlush(on bool) {
 	} else {
 		l.syncFrom.Store(int64(Unlimited))
 	}
+	// Only the next pwrite would erase the remains of a failed write; see zeroFailedWrite.
+	l.usesPwrite.Store(on || l.set.Pwrite || l.failedWriteEnd > 0)
+	if l.usesPwrite.Load() && l.scratch == nil {
+		l.scratch = make([]byte, 0, l.scratchBytes())
+	}
 }
+
+func (l *CommitLog) isSyncFlush() bool { return l.syncFrom.Load() != int64(Unlimited) }
 
 // MinPhy returns the start of the oldest file, or 0 if there is none.
 func (l *CommitLog) MinPhy() message.PhyOffset {
@@ -219,7 +229,7 @@ func (l *CommitLog) Stop() {
 	l.RejectAppends()
 	l.alloc.loops.Stop()
 	l.prefault.loops.Stop()
-	l.prewrite.stop()
+	l.prewrite.loops.Stop()
 	// Taking the lock waits for an append that had already passed its check of the gate.
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -377,6 +387,7 @@ func (l *CommitLog) Tick(hotBytes int64) (closed int) {
 	}
 	l.recentFrom.Store(int64(l.tickedAt))
 	l.tickedAt = l.Wrote()
+	l.growth.Store(int64(l.tickedAt) - l.recentFrom.Load())
 	l.residency.readClock()
 	l.moveHotWindow(hotBytes)
 	l.probeHealth()

@@ -20,6 +20,8 @@ const (
 	// prefaultEveryBytes is how much is appended between refills of the window. Large refills stall
 	// other work on the same CPU: 10 ms for 4 MiB on a virtual machine.
 	prefaultEveryBytes = 256 << 10
+	// readAheadFolios is how far the kernel may have read ahead, in folios of the largest size.
+	readAheadFolios = 8
 	// allocateStepBytes bounds one allocation, which holds the lock of the inode.
 	allocateStepBytes = 64 << 20
 	// Between allocateAheadBytesMin and allocateAheadBytesMax are allocated past the write offset,
@@ -37,6 +39,9 @@ const (
 	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. More gains nothing, and the pages may
 	// be evicted before they are used.
 	prewriteBytes = 64 << 20
+	// While the log grows by less than prewriteGrowthMax each second, the zeros take at most an
+	// eighth of a volume with 125 MB/s.
+	prewriteGrowthMax = 16 << 20
 	// prewriteStepBytes is the size of one prewrite. It is small because a log sync may queue after
 	// it.
 	prewriteStepBytes = 256 << 10
@@ -45,7 +50,7 @@ const (
 	lockedFilesMax = 2
 	// lockedMemoryPercent bounds locked bytes as a share of available plus locked memory.
 	lockedMemoryPercent = 50
-	// pwriteBufferBytes is the buffer size with Settings.Pwrite. Larger batches take several
+	// pwriteBufferBytes is the buffer size with CommitLog.usesPwrite. Larger batches take several
 	// writes.
 	pwriteBufferBytes = 4 << 20
 	// probeBytes is the size of the health probe, large enough to need block allocation.

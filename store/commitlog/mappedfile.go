@@ -9,7 +9,6 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
-	"peregrine/store/internal/base"
 )
 
 // mappedFile is one log file. It always has its full length but may be only partly allocated. Files
@@ -36,6 +35,9 @@ type mappedView struct {
 	data    []byte // cached because mapping.Bytes takes a lock
 	of      *mappedFile
 
+	folioBytes int64 // see sysio.Mapping.FolioBytesMax
+	readsAhead bool  // guarded by prefaulter.mu; see adviseFolios
+
 	_    cacheLinePad // each read writes pins, and only reads the fields above
 	pins atomic.Int64 // the number of readers; negative once the mapping is being closed
 }
@@ -46,26 +48,17 @@ func (f *mappedFile) segment() *format.Segment {
 	return &format.Segment{Start: f.start, End: f.end(), Path: f.path}
 }
 
-// attach maps a full-length file. It takes ownership of file, even on error.
-//
-// With SYNC_FLUSH the mapping is advised as random. Otherwise prewriting triggers read-ahead into
-// folios of up to 128 KiB, and a sync writes a whole folio. At 50 MiB/s the advice reduced write
-// amplification from 2.2-2.4 to 1.2-1.3 (ext4, Linux 6.18; TestMeasureAppendForms). With
-// ASYNC_FLUSH a sync covers many folios, so bounded read-ahead makes prefaulting cheaper.
-// dataReadAheadEnable affects only preads.
-func (f *mappedFile) attach(file sysio.File, set *base.Settings) error {
+// attach maps a full-length file. It takes ownership of file, even on error. The mapping does not
+// read ahead until adviseFolios says so; dataReadAheadEnable affects only preads.
+func (f *mappedFile) attach(file sysio.File) error {
 	m, err := file.Map(f.size)
 	if err != nil {
 		file.Close()
 		return fmt.Errorf("map %s: %w", f.path, err)
 	}
-	if set.SyncFlush {
-		_ = m.AdviseRandom(0, f.size) // advice is best effort
-	} else {
-		_ = m.BoundReadAhead(0, f.size)
-	}
+	_ = m.AdviseRandom(0, f.size) // advice is best effort
 	f.mapped.Store(true)
-	f.view.Store(&mappedView{file: file, mapping: m, data: m.Bytes(), of: f})
+	f.view.Store(&mappedView{file: file, mapping: m, data: m.Bytes(), of: f, folioBytes: m.FolioBytesMax()})
 	return nil
 }
 
@@ -74,16 +67,21 @@ func (v *mappedView) close() error {
 	return cmp.Or(err, v.file.Close())
 }
 
+// forget precedes the writing of n bytes at the file offset at. The kernel write-protects each page
+// that it writes, with a TLB shootdown per page. Dropping the pages from the mapping in one call
+// avoids that and gains 8 % in send rate on 2 cores.
+func (v *mappedView) forget(at, n int64) {
+	// An error is ignored, because this is only an optimization. Pages that are locked in memory
+	// stay mapped.
+	_ = v.mapping.Forget(at, n)
+}
+
 // syncRange makes the file offsets [from, to) durable. It uses a ranged msync even if they were
 // written with pwrite, because fdatasync would also write the prefaulted and prewritten pages.
 func (f *mappedFile) syncRange(fsys sysio.FS, from, to int64, pwritten bool) error {
 	if v := f.view.Load(); v != nil {
-		// The kernel write-protects each page it syncs, with a TLB shootdown per page. Dropping the
-		// pages from the mapping in one call avoids that and gains 8 % in send rate on 2 cores.
 		if !pwritten {
-			// An error is ignored, because this is only an optimization. Pages that are locked in
-			// memory stay mapped.
-			_ = v.mapping.Forget(from, to-from)
+			v.forget(from, to-from)
 		}
 		return v.mapping.SyncRange(from, to-from)
 	}

@@ -104,8 +104,12 @@ func (p *prefaulter) claim(bytesMax int64) pageRange {
 	p.claimed = max(p.claimed, wrote)
 	window := p.resize(wrote)
 	missing := int64(wrote-p.claimed) + window
-	f := p.l.files.Load().at(p.claimed)
-	if missing < prefaultEveryBytes || f == nil || (p.l.set.Pwrite && p.l.prewrite == nil) {
+	view, _ := p.l.folioAt(p.claimed)
+	if view == nil {
+		return pageRange{}
+	}
+	p.l.adviseFolios(view, window, wrote)
+	if missing < prefaultEveryBytes || (p.l.usesPwrite.Load() && !p.l.prewrite.isOn()) {
 		return pageRange{}
 	}
 	needsHelp := p.workers > 1 && missing > prefaultWindowBytes/2
@@ -114,9 +118,9 @@ func (p *prefaulter) claim(bytesMax int64) pageRange {
 		// while it is being populated.
 		bytesMax = prefaultStepBytes
 	}
-	r := pageRange{view: f.view.Load(), at: int64(p.claimed - f.start)}
-	r.n = min(missing, f.allocated.Load()-r.at, bytesMax)
-	if r.n <= 0 || r.view == nil {
+	r := pageRange{view: view, at: int64(p.claimed - view.of.start)}
+	r.n = min(missing, view.of.allocated.Load()-r.at, bytesMax)
+	if r.n <= 0 {
 		return pageRange{}
 	}
 	p.claimed += message.PhyOffset(r.n)
@@ -149,12 +153,12 @@ func (p *prefaulter) populate(r pageRange) bool {
 	for at, end := r.at, r.at+r.n; at < end; at += prefaultStepBytes {
 		n := min(end-at, prefaultStepBytes)
 		began := time.Now()
-		if p.l.prewrite != nil {
+		if p.l.prewrite.isOn() {
 			// Read the pages back in, in case the kernel has evicted them since the prewriter wrote
 			// them.
 			_ = r.view.mapping.Fetch(at, n)
 		}
-		if p.l.set.Pwrite {
+		if p.l.usesPwrite.Load() {
 			continue
 		}
 		// An error is harmless. The range has its disk blocks, so the appends merely take the page

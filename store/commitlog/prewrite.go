@@ -16,8 +16,9 @@ import (
 // to an allocated block updates file system metadata, which would otherwise take more than half the
 // time of a sync that producers wait for.
 //
-// With SYNC_FLUSH it stays prewriteBytes ahead, at the cost of writing every byte twice. It does
-// nothing if the files are so small that they end inside the prefault window.
+// With SYNC_FLUSH it stays prewriteBytes ahead, at the cost of writing every byte twice, for as
+// long as that pays. It does nothing if the files are so small that they end inside the prefault
+// window.
 //
 // With warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) it writes all allocated files,
 // in either flush mode, and locks the current and the next file in memory if permitted. Unlike in
@@ -25,8 +26,6 @@ import (
 //
 // Appends never wait for it; if they overtake it, it skips ahead. After each step it sleeps as long
 // as the step took, leaving half of the device to others.
-//
-// A nil *prewriter does nothing.
 type prewriter struct {
 	l      *CommitLog
 	wakeup loop.Signal
@@ -56,24 +55,25 @@ func newPrewriter(l *CommitLog) *prewriter {
 	return w
 }
 
+func (w *prewriter) isOn() bool { return w.l.set.Warm || w.l.isSyncFlush() }
+
+// pays reports whether zeros are worth the bandwidth that they take from the log. They are cheap
+// while the log grows slowly. They save each sync the same time, which matters less to a large
+// sync.
+func (w *prewriter) pays() bool {
+	return w.l.growth.Load() < prewriteGrowthMax || w.l.meanSyncBytes.Load() < base.OperationBytes
+}
+
 // wake never blocks.
 func (w *prewriter) wake() {
-	if w != nil {
+	if w.isOn() {
 		w.wakeup.Notify()
 	}
 }
 
 func (w *prewriter) start() {
-	if w != nil {
-		w.loops.Go(w.run)
-		w.wake()
-	}
-}
-
-func (w *prewriter) stop() {
-	if w != nil {
-		w.loops.Stop()
-	}
+	w.loops.Go(w.run)
+	w.wake()
 }
 
 func (w *prewriter) run(ctx context.Context) {
@@ -103,7 +103,8 @@ func (w *prewriter) step() bool {
 	wrote := l.Wrote()
 	from := max(message.PhyOffset(w.written.Load()), (wrote+w.margin())&^(sysio.PageSize-1))
 	f := l.files.Load().at(from)
-	if f == nil || f == w.broken {
+	isWanted := l.set.Warm || (l.isSyncFlush() && w.pays())
+	if f == nil || f == w.broken || !isWanted {
 		return false
 	}
 	at := int64(from - f.start)
@@ -132,9 +133,7 @@ func (w *prewriter) write(f *mappedFile, at, n int64) error {
 			return err
 		}
 	}
-	// Drop the pages from the mapping before the sync, which avoids a TLB shootdown for each page;
-	// see mappedFile.syncRange.
-	_ = v.mapping.Forget(at, n)
+	v.forget(at, n)
 	return w.side.sync(f, at, n)
 }
 
@@ -211,8 +210,5 @@ type WarmStats struct {
 // Warm returns the statistics of the prewriter.
 func (l *CommitLog) Warm() WarmStats {
 	w := l.prewrite
-	if w == nil {
-		return WarmStats{}
-	}
 	return WarmStats{AheadBytes: max(0, w.written.Load()-int64(l.Wrote())), LockedBytes: w.lockedBytes.Load()}
 }

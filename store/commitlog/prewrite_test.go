@@ -112,9 +112,7 @@ func TestPrewriterModes(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			l := openLog(t, faultfs.New(), storetest.Settings("/s", largeFiles, c.change))
 			if !c.ahead {
-				if l.prewrite != nil {
-					t.Error("unexpected prewriter")
-				}
+				testutil.Equal(t, "the prewriter is on", l.prewrite.isOn(), false)
 				return
 			}
 			testutil.Eventually(t, "the prewriter to pass the prefault window",

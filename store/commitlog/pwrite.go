@@ -9,8 +9,9 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// With Settings.Pwrite, records are encoded into a buffer and written with one pwrite per batch.
-// Reads still use the mapping, which shares the page cache. All functions in this file require mu.
+// With CommitLog.usesPwrite, records are encoded into a buffer and written with one pwrite per
+// batch. Reads still use the mapping, which shares the page cache. All functions in this file
+// require mu.
 //
 // SYNC_FLUSH always appends this way. Each sync write-protects the last page, so a mapped append
 // would fault again after every one, which costs more than the system call.

@@ -79,7 +79,7 @@ func (l *CommitLog) TruncateTo(end message.PhyOffset, forceSync bool) (removed T
 		return removed, fmt.Errorf("store: truncate the commit log by zeroing %s from byte %d: %w", f.path, at, err)
 	}
 	removed.Bytes = n
-	if err := f.attach(file, &l.set); err != nil {
+	if err := f.attach(file); err != nil {
 		return removed, err
 	}
 	l.adviseReads(file)
@@ -168,9 +168,12 @@ func (l *CommitLog) Resume(p ResumePoint) {
 	end := p.End
 	l.pos = end
 	l.pendingAt = end
+	l.writtenBack = 0
 	if f := l.files.Load().at(end); f != nil {
 		l.cur = f
 		l.curData = f.view.Load().data
+		// Recovery has read the end of the log, and the kernel has read ahead of that.
+		l.largeFoliosTo.Store(int64(end) + readAheadFolios*f.view.Load().folioBytes)
 	}
 	l.steps.Store(&p.ClockSteps)
 	l.lastStore = p.LastStoreTime

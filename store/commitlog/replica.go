@@ -173,7 +173,7 @@ func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
 	if err := l.reserveFile(records, draining); err != nil {
 		return err
 	}
-	if l.set.Pwrite {
+	if l.usesPwrite.Load() {
 		if err := l.pwrite(p, l.pos); err != nil {
 			_ = l.zeroFailedWrite(l.pos)
 			return err

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/internal/base"
 )
 
@@ -32,19 +33,55 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	}
 	began := time.Now()
 	if err := l.syncSpan(from, span); err != nil {
-		failure := &syncError{at: from, cause: err}
-		l.fail(failure)
-		l.logger.Error("commitlog sync failed", "from", from, "to", target, "err", err)
-		return from, failure
+		return from, l.failSync(target, err)
 	}
 	l.flushedTime.Store(storeTime)
 	l.flushed.Store(int64(target))
-	if isSyncFlush := l.syncFrom.Load() != int64(Unlimited); isSyncFlush {
+	mean := l.meanSyncBytes.Load()
+	l.meanSyncBytes.Store(mean + (int64(target-from)-mean)/16)
+	l.splitLastFolio(from, target)
+	if l.isSyncFlush() {
 		l.pacer.NoteSync(began)
 	} else {
 		l.pacer.NoteAsyncSync()
 	}
 	return target, nil
+}
+
+// WriteBack passes the log to the device and waits for it, which leaves less for the next Sync. It
+// makes nothing durable, but a failure is that of a sync. It leaves out the folio at the end of the
+// log, because the next append would fault and dirty that folio again.
+//
+// hot: 0 allocs
+func (l *CommitLog) WriteBack() error {
+	l.syncMu.Lock()
+	defer l.syncMu.Unlock()
+	end := l.Wrote()
+	for from := max(l.writtenBack, l.Flushed()); from < end; from = l.writtenBack {
+		v, _ := l.folioAt(from)
+		if v == nil {
+			return nil // a file that recovery has left unsynced, and unmapped
+		}
+		_, folioBytes := l.folioAt(end - 1)
+		at, to := int64(from-v.of.start), min(int64(end-v.of.start)&^(folioBytes-1), v.of.size)
+		if to <= at {
+			return nil
+		}
+		v.forget(at, to-at)
+		if err := sysio.WriteBack(v.file, at, to-at); err != nil {
+			return l.failSync(end, err)
+		}
+		l.writtenBack = v.of.start + message.PhyOffset(to)
+	}
+	return nil
+}
+
+// failSync records that the log cannot be made durable up to target.
+func (l *CommitLog) failSync(target message.PhyOffset, cause error) error {
+	failure := &syncError{at: l.Flushed(), cause: cause}
+	l.fail(failure)
+	l.logger.Error("commitlog sync failed", "from", l.Flushed(), "to", target, "err", cause)
+	return failure
 }
 
 // syncSpan makes [from, target) durable: directory entries first, then data.
@@ -65,7 +102,7 @@ func (l *CommitLog) syncSpan(from, target message.PhyOffset) error {
 			return base.ErrOutOfRange
 		}
 		to := min(target, f.end())
-		if err := f.syncRange(l.fsys, int64(from-f.start), int64(to-f.start), l.set.Pwrite); err != nil {
+		if err := f.syncRange(l.fsys, int64(from-f.start), int64(to-f.start), l.usesPwrite.Load()); err != nil {
 			return err
 		}
 		from = to

@@ -112,6 +112,7 @@ func (b *Broker) loadSettings() *config.Config {
 	if err != nil {
 		b.T.Fatal(err)
 	}
+	cfg.LongerLossWindow = b.setup.lossWindow
 	cfg.Resolve(config.ThisMachine())
 	return cfg
 }

@@ -38,7 +38,7 @@ type Settings struct {
 	IndexSlotsInFile bool
 
 	SyncFlush bool // flushDiskType=SYNC_FLUSH
-	Pwrite    bool // writeWithoutMmap, or SyncFlush; see commitlog/pwrite.go
+	Pwrite    bool // writeWithoutMmap, which SyncFlush implies; see commitlog/pwrite.go
 	ReadAhead bool // dataReadAheadEnable at the start
 	CheckCRC  bool // checkCRCOnRecover
 

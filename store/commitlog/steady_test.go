@@ -1,0 +1,201 @@
+package commitlog
+
+import (
+	"errors"
+	"io/fs"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/store/internal/base"
+	"peregrine/store/storetest"
+)
+
+// countBytes adds up the bytes of one kind of operation.
+func countBytes(disk *faultfs.FS, op faultfs.Op) *atomic.Int64 {
+	var bytes atomic.Int64
+	disk.Observe(func(e faultfs.Event) {
+		if e.Done && e.Op == op {
+			bytes.Add(e.N)
+		}
+	})
+	return &bytes
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustSync(t *testing.T, l *CommitLog) {
+	t.Helper()
+	_, err := l.Sync(l.Wrote())
+	must(t, err)
+}
+
+func TestWriteBackPassesEachFullPageOnce(t *testing.T) {
+	disk := faultfs.New()
+	l := openLog(t, disk, storetest.Settings("/s", func(set *base.Settings) { set.SegmentBytes = 64 << 10 }))
+	passed := countBytes(disk, faultfs.OpWriteBack)
+	for range 30 { // through several files
+		appendBody(t, l, &Sequence{}, strings.Repeat("x", 9000))
+		must(t, l.WriteBack())
+		testutil.Equal(t, "bytes written back", passed.Load(), int64(l.Wrote())&^(sysio.PageSize-1))
+	}
+	testutil.Equal(t, "the durable end", l.Flushed(), 0)
+}
+
+func TestFailedWriteBackIsAFailedSync(t *testing.T) {
+	disk := faultfs.New()
+	l := openLog(t, disk, storetest.Settings("/s", largeFiles))
+	appendBody(t, l, &Sequence{}, strings.Repeat("x", 9000))
+	disk.Inject(faultfs.Fault{Op: faultfs.OpWriteBack, Times: 1})
+	writeBackErr := l.WriteBack()
+	_, syncErr := l.Sync(l.Wrote())
+	for _, err := range []error{writeBackErr, syncErr, l.AppendError()} {
+		if !errors.Is(err, syscall.EIO) {
+			t.Errorf("got %v, expected the error of the writeback", err)
+		}
+	}
+}
+
+func TestChangeOfTheFlushModeChangesTheWayOfWriting(t *testing.T) {
+	disk := faultfs.New()
+	l := openLog(t, disk, storetest.Settings("/s", largeFiles))
+	pwritten := countBytes(disk, faultfs.OpWrite)
+	for _, isSyncFlush := range []bool{false, true, false, true} {
+		l.SetSyncFlush(isSyncFlush)
+		pwritten.Store(0)
+		at := appendBody(t, l, &Sequence{}, "body")
+		testutil.Equal(t, "the append used pwrite", pwritten.Load() > 0, isSyncFlush)
+		record := make([]byte, l.Wrote()-at)
+		_, err := l.ReadAt(record, at)
+		must(t, errors.Join(err, message.ParseView(record, &message.View{})))
+	}
+	l.Tick(1 << 30)
+	testutil.Eventually(t, "the prewriter to begin", func() bool { return l.Warm().AheadBytes > 1<<20 })
+}
+
+func TestZerosAreWrittenOnlyWhileTheyPay(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := openLog(t, faultfs.New(), storetest.Settings("/s", withSyncFlush, largeFiles))
+		// keepsLead reports whether the prewriter replaces its lead during some syncs of this size.
+		keepsLead := func(growth int64, syncBytes int) bool {
+			l.growth.Store(growth)
+			for range 100 {
+				appendBody(t, l, &Sequence{}, strings.Repeat("x", syncBytes))
+				mustSync(t, l)
+			}
+			l.prewrite.wake()
+			synctest.Wait()
+			return l.Warm().AheadBytes > prewriteBytes-2*prewriteStepBytes
+		}
+		testutil.Equal(t, "large syncs of a slow log", keepsLead(1<<20, 64<<10), true)
+		testutil.Equal(t, "large syncs of a fast log", keepsLead(40<<20, 64<<10), false)
+		testutil.Equal(t, "small syncs of a fast log", keepsLead(40<<20, 4<<10), true)
+
+		l.Tick(1 << 30)
+		testutil.Equal(t, "the growth at the first tick", l.growth.Load(), int64(l.Wrote()))
+		l.Tick(1 << 30)
+		testutil.Equal(t, "the growth of an idle log", l.growth.Load(), 0)
+	})
+}
+
+// folioDisk has large folios of folioBytes, and records the advice for its mappings.
+type folioDisk struct {
+	*faultfs.FS
+	folioBytes int64
+
+	mu         sync.Mutex
+	readsAhead bool
+	splits     int
+}
+
+type folioFile struct {
+	sysio.File
+	disk *folioDisk
+}
+
+type folioMapping struct {
+	sysio.Mapping
+	disk *folioDisk
+}
+
+func (d *folioDisk) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File, error) {
+	file, err := d.FS.OpenFile(path, flag, perm)
+	return folioFile{file, d}, err
+}
+
+func (d *folioDisk) change(step func()) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	step()
+	return nil
+}
+
+func (f folioFile) WriteBack(off, n int64) error { return sysio.WriteBack(f.File, off, n) }
+
+func (f folioFile) Map(length int64) (sysio.Mapping, error) {
+	mapping, err := f.File.Map(length)
+	return folioMapping{mapping, f.disk}, err
+}
+
+func (m folioMapping) FolioBytesMax() int64 { return m.disk.folioBytes }
+
+func (m folioMapping) Split(int64) error { return m.disk.change(func() { m.disk.splits++ }) }
+
+func (m folioMapping) AdviseRandom(_, _ int64) error {
+	return m.disk.change(func() { m.disk.readsAhead = false })
+}
+
+func (m folioMapping) BoundReadAhead(_, _ int64) error {
+	return m.disk.change(func() { m.disk.readsAhead = true })
+}
+
+func TestLargeFoliosOnlyWhileTheLogGrowsQuickly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := &folioDisk{FS: faultfs.New(), folioBytes: 2 << 20}
+		l := openLog(t, disk, storetest.Settings("/s", largeFiles))
+		passed := countBytes(disk.FS, faultfs.OpWriteBack)
+		grow := func(bytes, bytesPerSecond int) {
+			const step = 100_000
+			for range bytes / step {
+				appendBody(t, l, &Sequence{}, strings.Repeat("x", step))
+				time.Sleep(time.Duration(step * int(time.Second) / bytesPerSecond))
+			}
+			synctest.Wait()
+		}
+		splitsOfSmallSync := func() int {
+			mustSync(t, l)
+			disk.splits = 0
+			appendBody(t, l, &Sequence{}, "body")
+			mustSync(t, l)
+			return disk.splits
+		}
+
+		grow(3e6, 80e6)
+		testutil.Equal(t, "read-ahead at 80 MB/s", disk.readsAhead, false)
+		testutil.Equal(t, "splits without large folios", splitsOfSmallSync(), 0)
+
+		grow(8e6, 500e6)
+		testutil.Equal(t, "read-ahead at 500 MB/s", disk.readsAhead, true)
+		must(t, l.WriteBack())
+		testutil.Equal(t, "the end of the writeback", int64(l.Flushed())+passed.Load(), int64(l.Wrote())&^(disk.folioBytes-1))
+		mustSync(t, l)
+		testutil.Equal(t, "splits after a large sync", disk.splits, 0)
+
+		grow(1e6, 60_000)
+		testutil.Equal(t, "read-ahead at 60 kB/s", disk.readsAhead, false)
+		testutil.Equal(t, "splits while large folios are left", splitsOfSmallSync(), 1)
+	})
+}
