@@ -58,7 +58,7 @@ func (l *Log) Attach(j Journal) {
 	l.position.Store(int64(from))
 
 	// The Follower is used only for reading, so it gets no Capture. Each table has its own file,
-	// and a change saves that file before it responds.
+	// which Checkpoint saves.
 	l.follower = NewFollower(FollowerOptions{Name: "the tables", Machine: (*tableSet)(l), Journal: j, Logger: l.logger, Topic: Topic})
 	// The error of Checkpoint is ignored here, since the periodic checkpoint reports a failure.
 	j.RetainFrom(l.firstUnsaved, func() { _ = l.Checkpoint() })

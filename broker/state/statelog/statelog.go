@@ -141,32 +141,15 @@ type Plan func() ([]Entry, *wire.Error)
 // Change makes a change, and returns when it is synced and has passed the gate. A change without
 // entries waits too, because the earlier change that it repeats may still be unconfirmed.
 //
+// The record makes the change durable, so the table's file is left to the next Checkpoint. Writing
+// the whole file here would make each change cost as much as the table is large.
+//
 // The error is that of plan, or says whether the change may have taken effect.
 func (l *Log) Change(plan Plan) *wire.Error {
-	var entries []Entry
-	rejection := l.append(Synced, func() (_ []Entry, rejection *wire.Error) {
-		entries, rejection = plan()
-		return entries, rejection
-	})
-	if rejection != nil {
+	if rejection := l.append(Synced, plan); rejection != nil {
 		return rejection
 	}
-	if rejection := l.awaitSynced(message.PhyOffset(l.appended.Load())); rejection != nil {
-		return rejection
-	}
-
-	// Save the files of the changed tables now. Apache RocketMQ does not read state records, so if
-	// it is started after a crash, it has only the files.
-	for id, t := range l.tables {
-		changed := slices.ContainsFunc(entries, func(e Entry) bool { return e.Table == TableID(id) })
-		if !changed || t.File == nil {
-			continue
-		}
-		if err := t.Save(); err != nil {
-			l.logger.Error("saving state files failed", "err", err)
-		}
-	}
-	return nil
+	return l.awaitSynced(message.PhyOffset(l.appended.Load()))
 }
 
 // ChangeFor is Change for entries that by pays for.

@@ -104,6 +104,7 @@ func TestAStartReplaysWhatTheFileLacks(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
 	n.ok(n.Change(set("a", "1")))
+	must(t, n.Checkpoint())
 	if first := j.FirstNeeded(); first != math.MaxInt64 {
 		t.Errorf("retention must keep the log from %d, although the file is saved", first)
 	}
@@ -119,6 +120,20 @@ func TestAStartReplaysWhatTheFileLacks(t *testing.T) {
 	}
 }
 
+// Writing the table's file would make each change cost as much as the table is large.
+func TestAChangeIsKeptByItsRecordAlone(t *testing.T) {
+	j := new(statelogtest.Journal)
+	n := master(t, faultfs.New(), j)
+	must(t, n.Checkpoint())
+	n.disk.Observe(func(e faultfs.Event) { t.Errorf("a change has touched a file: %+v", e) })
+	n.ok(n.Change(set("a", "1")))
+	n.disk.Observe(nil)
+	if first := j.FirstNeeded(); first != j.All()[0].Start {
+		t.Errorf("retention keeps the log from %d, and not from the record of the change", first)
+	}
+	slave(t, n.disk.Kill().PowerCut(nil), j).expect("[a:1]")
+}
+
 func TestFilesThatAreNotFromTheLog(t *testing.T) {
 	for name, c := range map[string]struct {
 		edit func(data []byte) []byte
@@ -132,6 +147,7 @@ func TestFilesThatAreNotFromTheLog(t *testing.T) {
 			j := new(statelogtest.Journal)
 			n := master(t, faultfs.New(), j)
 			n.ok(n.Change(set("a", "1")))
+			must(t, n.Checkpoint())
 			n.ok(n.Append(set("b", "2")))
 			data, err := sysio.ReadFile(n.disk, tablePath)
 			must(t, err)
@@ -169,6 +185,7 @@ func TestAFileAheadOfTheLogHidesNoRecord(t *testing.T) {
 	old := master(t, faultfs.New(), j)
 	old.ok(old.Change(set("a", "1")))
 	old.ok(old.Change(set("b", "a value that is truncated")))
+	must(t, old.Checkpoint())
 	j.Truncate(1)
 	if n := slave(t, old.disk, j); n.History() != "" {
 		t.Error("the history was kept")
@@ -182,6 +199,7 @@ func TestAnUnconfirmedChangeFailsAndIsNotSaved(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
 	n.ok(n.Change(set("a", "1")))
+	must(t, n.Checkpoint())
 	j.Fail(nil, errors.New("no slave"))
 	nothing := func() ([]statelog.Entry, *wire.Error) { return nil, nil }
 	if n.Change(set("b", "2")) == nil || n.Change(nothing) == nil || n.Checkpoint() == nil {
@@ -256,6 +274,7 @@ func TestRecordsThatAreLeftOutEndTheHistory(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
 	n.ok(n.Change(set("a", "1")))
+	must(t, n.Checkpoint())
 	switchedOff, malformed := n.disk.Kill(), n.disk.Kill()
 	n.ok(n.Change(set("b", "2")))
 

@@ -2,7 +2,7 @@
 // module of Apache RocketMQ 5.5.0 (ACL 2.0), and translates plain_acl.yml (ACL 1.0) into the same
 // users and policies.
 //
-//	acl.go       the table: an immutable set of users behind an atomic pointer, and its file
+//	acl.go       the table: the users, each of which is immutable, and their file
 //	policy.go    users, actions, resources and the decision
 //	rule.go      what a kind of request needs
 //	call.go      one request: authorization and the audit log
@@ -17,7 +17,7 @@
 // A front end finds the Rule of a request, and gets a Call from it by presenting the request's
 // signature. Call.Authorize then decides on each resource that the request names.
 //
-// A nil *Table means that access control is off. Requests take no lock; only changes do.
+// A nil *Table means that access control is off. A request takes only a read lock.
 package acl
 
 import (
@@ -83,7 +83,8 @@ type Table struct {
 	reserved string // the inner user's name, unless clients may sign as that user
 	now      func() message.Millis
 
-	users atomic.Pointer[userSet] // the users of ACL 2.0
+	usersMu sync.RWMutex // guards users; leaf. Changing users requires mu too.
+	users   userSet      // the users of ACL 2.0
 	// plain has the accounts of plain_acl.yml. It is never nil, and empty without aclEnable.
 	plain atomic.Pointer[plainACLs]
 
@@ -96,6 +97,8 @@ type Table struct {
 
 	mu      sync.Mutex // guards the fields below, and serializes changes of users
 	revoked []string   // see AddConfigured
+	// usersBytes is the sum of User.fileBytes over users.
+	usersBytes int
 
 	// Checksums of the files of ACL 1.0 as last applied and as last read, for their watcher.
 	plainSum, plainSeen [sha256.Size]byte
@@ -107,7 +110,7 @@ type Table struct {
 	unauthenticated, denied, changes, reloadsFailed atomic.Uint64
 }
 
-// userSet maps names to users. It is not modified once it is published.
+// userSet maps names to users.
 type userSet map[string]*User
 
 // State is all users and policies of ACL 2.0, sorted by name.
@@ -136,7 +139,7 @@ func Open(o Options) (*Table, error) {
 	t.buildRules()
 	t.now = o.Now
 	t.admitNodes(o.Peers)
-	t.users.Store(&userSet{})
+	t.users = userSet{}
 	if cfg.AuthenticationEnabled && o.Dir != "" {
 		if err := t.load(o); err != nil {
 			return nil, err
@@ -163,9 +166,8 @@ func Open(o Options) (*Table, error) {
 	// the state log. Otherwise they must be added as records of the log, so that all replicas
 	// agree; see AddConfigured.
 	if t.file == nil || t.file.Origin() == statefile.Foreign {
-		users := *t.users.Load()
 		for _, name := range t.missingFromSeed() {
-			users[name] = t.seed[name]
+			t.setUser(name, t.seed[name])
 		}
 	}
 	if t.Stats().Users+len(t.seed) == 0 {
@@ -213,7 +215,7 @@ func (t *Table) parse(data []byte) error {
 	if err != nil {
 		return err
 	}
-	t.users.Store(&users)
+	t.setUsers(users)
 	t.key = content.Key
 	t.revoked = content.Revoked
 	return nil
@@ -239,7 +241,7 @@ func (t *Table) save() error {
 func (t *Table) addConfigured(users userSet) error {
 	for _, credentials := range []func() (string, string){t.cfg.InitUser, t.cfg.InnerCredentials} {
 		name, password := credentials()
-		if old := cmp.Or((*t.users.Load())[name], users[name]); old != nil && old.info.Password != password {
+		if old := cmp.Or(t.user(name), users[name]); old != nil && old.info.Password != password {
 			t.logger.Warn("the user exists and keeps its password, which differs from that in broker.conf", "user", name)
 		}
 		if users[name] == nil && name != "" {
@@ -281,7 +283,7 @@ func (t *Table) Password(name string) (password string, ok bool) {
 	if t == nil {
 		return "", false
 	}
-	if u := (*t.users.Load())[name]; u != nil {
+	if u := t.user(name); u != nil {
 		return u.info.Password, true
 	}
 	return "", false
@@ -308,7 +310,7 @@ func (t *Table) IsEnabled(name string) bool {
 }
 
 // Export returns the users of ACL 2.0, with their passwords. The policies must not be modified.
-func (t *Table) Export() State { return t.users.Load().state() }
+func (t *Table) Export() State { return t.copyOfUsers().state() }
 
 // Replace atomically replaces all users and policies of ACL 2.0 by those of a master that is
 // polled. It changes nothing on error.
@@ -322,7 +324,7 @@ func (t *Table) Replace(state State) error {
 	if reflect.DeepEqual(t.Export(), next.state()) {
 		return nil
 	}
-	t.users.Store(&next)
+	t.setUsers(next)
 	t.announceChange()
 	t.file.Touch()
 	t.changes.Add(1)
@@ -370,11 +372,52 @@ func (users userSet) state() State {
 	return state
 }
 
+// user returns the user of ACL 2.0 with a name, or nil.
+//
+// hot: 0 allocs, one read lock.
+func (t *Table) user(name string) *User {
+	t.usersMu.RLock()
+	defer t.usersMu.RUnlock()
+	return t.users[name]
+}
+
+func (t *Table) copyOfUsers() userSet {
+	t.usersMu.RLock()
+	defer t.usersMu.RUnlock()
+	return maps.Clone(t.users)
+}
+
+// setUser stores a user, or deletes it if u is nil. The caller holds mu, unless the table is not
+// shared yet.
+func (t *Table) setUser(name string, u *User) {
+	t.usersBytes += u.fileBytes() - t.users[name].fileBytes()
+	t.usersMu.Lock()
+	defer t.usersMu.Unlock()
+	t.users[name] = u
+	if u == nil {
+		delete(t.users, name)
+	}
+}
+
+// setUsers is setUser for all users at once.
+func (t *Table) setUsers(users userSet) {
+	t.usersBytes = 0
+	for _, u := range users {
+		t.usersBytes += u.fileBytes()
+	}
+	t.usersMu.Lock()
+	defer t.usersMu.Unlock()
+	t.users = users
+}
+
 // find returns the user with a name, or nil. ACL 2.0 takes precedence over plain_acl.yml.
 //
 // hot: 0 allocs.
 func (t *Table) find(name []byte) *User {
-	if u := t.inForce((*t.users.Load())[string(name)]); u != nil {
+	t.usersMu.RLock()
+	u := t.users[string(name)] // the method user would allocate for a long name
+	t.usersMu.RUnlock()
+	if u = t.inForce(u); u != nil {
 		if !u.super && t.outdated.Load() {
 			return nil
 		}
@@ -397,6 +440,8 @@ func (t *Table) Stats() Stats {
 	if t == nil {
 		return Stats{}
 	}
-	return Stats{Users: len(*t.users.Load()) + len(t.plain.Load().users), Unauthenticated: t.unauthenticated.Load(),
+	t.usersMu.RLock()
+	defer t.usersMu.RUnlock()
+	return Stats{Users: len(t.users) + len(t.plain.Load().users), Unauthenticated: t.unauthenticated.Load(),
 		Denied: t.denied.Load(), Changes: t.changes.Load(), ReloadsFailed: t.reloadsFailed.Load()}
 }

@@ -74,6 +74,14 @@ func (f fixture) must(err *wire.Error) {
 	}
 }
 
+// checkpoint saves acl.json, as a broker does periodically.
+func (f fixture) checkpoint() {
+	f.t.Helper()
+	if err := f.Table.log.Checkpoint(); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
 // callOf returns a call of a user that needs one of the actions.
 func (f fixture) callOf(user, actions string, source netip.AddrPort) (*Call, *wire.Error) {
 	c, err := f.Rule("test", "test", actions+" body").begin(source, []byte(user), account.None,
@@ -246,6 +254,7 @@ func TestStateFile(t *testing.T) {
 	}
 	f := open(t, sysio.OS{}, dir, enabled...)
 	f.add("u", "Custom Allow Topic:T Pub 10.0.0.0/8")
+	f.checkpoint()
 	if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("%v, %v, %s", info, err, f.log)
 	}
@@ -282,8 +291,9 @@ func TestReplace(t *testing.T) {
 	open(t, disk.PowerCut(rand.New(rand.NewPCG(1, 1))), "/", enabled...).expect("u", "Pub Topic:T")
 }
 
-// After a power cut at any point of a change, the state is the old or the new one, and the new one
-// if the change had returned. A change that cannot be appended has no effect on the running broker.
+// After a power cut at any point of a checkpoint, the file has the old or the new state, and the
+// new state if the checkpoint had returned. A change that cannot be appended has no effect on the
+// running broker.
 func TestPowerCutsAndFailedWrites(t *testing.T) {
 	random, disk := rand.New(rand.NewPCG(2, 2)), faultfs.New()
 	f := open(t, disk, "/", enabled...)
@@ -293,6 +303,7 @@ func TestPowerCutsAndFailedWrites(t *testing.T) {
 		before := fmt.Sprint(f.Export())
 		disk.Observe(func(faultfs.Event) { cuts = append(cuts, disk.Kill().PowerCut(random)) })
 		f.add(fmt.Sprint("u", i))
+		f.checkpoint()
 		disk.Observe(nil)
 		after := fmt.Sprint(f.Export())
 		for _, cut := range cuts {

@@ -167,7 +167,7 @@ func (t *Table) ACL(subject string) (wire.ACLInfo, *wire.Error) {
 	if err != nil {
 		return wire.ACLInfo{}, err
 	}
-	u := (*t.users.Load())[name]
+	u := t.user(name)
 	if u == nil {
 		return wire.ACLInfo{}, refuse("The subject is not exist.")
 	}

@@ -169,7 +169,7 @@ func (p Principal) current(source netip.Addr) *User {
 		}
 		return nil
 	}
-	u := t.inForce((*t.users.Load())[p.user.info.Username])
+	u := t.inForce(t.user(p.user.info.Username))
 	if u == nil {
 		u = t.plain.Load().users[p.user.info.Username]
 	}

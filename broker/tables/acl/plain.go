@@ -143,7 +143,7 @@ func (t *Table) migrate(sources []plainSource, users userSet) error {
 		if users[a.AccessKey] == nil {
 			users[a.AccessKey] = u
 		}
-		if users[a.AccessKey] == u && (*t.users.Load())[a.AccessKey] == nil {
+		if users[a.AccessKey] == u && t.user(a.AccessKey) == nil {
 			t.logger.Info(AuditMessage, "request", "migrateAuthFromV1Enabled", "what", wire.SubjectUser+a.AccessKey)
 			t.warnIfWeak(a.AccessKey, a.SecretKey)
 		}

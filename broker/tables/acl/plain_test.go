@@ -165,6 +165,7 @@ func TestMigration(t *testing.T) {
 		t.Errorf("the white list: %v, %s", err, f.log)
 	}
 	f.must(f.DeleteACL(wire.DeleteACLRequestHeader{Subject: "User:app", Resource: "Group:G"}))
+	f.checkpoint()
 	for _, settings := range [][]string{migrating, enabled} {
 		open(t, disk, "/home", settings...).expect("app", "Pub Topic:T", "!Pub Topic:read", "!Sub Group:G")
 	}

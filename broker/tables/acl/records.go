@@ -3,7 +3,6 @@ package acl
 import (
 	"encoding/json"
 	"errors"
-	"maps"
 	"slices"
 
 	"peregrine/broker/state/statelog"
@@ -21,9 +20,16 @@ type userValue struct {
 	Policies []wire.PolicyInfo `json:"policies,omitempty"`
 }
 
-// change lets edit modify the named user in a copy of the users, and logs the difference.
+// change lets edit replace or delete the named user, and logs the result. edit gets a set that has
+// only that user, which is nil if the user does not exist.
 func (t *Table) change(name string, edit func(userSet) *wire.Error) *wire.Error {
-	return t.log.ChangeShared(account.None, statelog.Users, []string{name}, t.planned(edit))
+	return t.log.ChangeShared(account.None, statelog.Users, []string{name}, func() ([]statelog.Entry, *wire.Error) {
+		edited := userSet{name: t.user(name)}
+		if rejection := edit(edited); rejection != nil {
+			return nil, rejection
+		}
+		return t.entriesFor(userSet{name: edited[name]})
+	})
 }
 
 func (t *Table) entryOf(u *User) statelog.Entry {
@@ -32,64 +38,64 @@ func (t *Table) entryOf(u *User) statelog.Entry {
 	return statelog.Entry{Table: statelog.Users, Key: name, Value: value}
 }
 
-func (t *Table) planned(edit func(userSet) *wire.Error) statelog.Plan {
-	return func() (entries []statelog.Entry, _ *wire.Error) {
-		old := *t.users.Load()
-		users := maps.Clone(old)
-		if rejection := edit(users); rejection != nil {
-			return nil, rejection
+// entriesFor is a part of a statelog.Plan. It returns the entries that store some users, and that
+// delete the users which are nil.
+func (t *Table) entriesFor(users userSet) (entries []statelog.Entry, _ *wire.Error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	growth := 0
+	for name, u := range users {
+		growth += u.fileBytes() - t.users[name].fileBytes()
+		switch u {
+		case t.users[name]:
+		case nil:
+			entries = append(entries, statelog.Entry{Table: statelog.Users, Key: name})
+		default:
+			entries = append(entries, t.entryOf(u))
 		}
-		if size := users.fileBytes(); size > stateBytesMax && size > old.fileBytes() {
-			return nil, refuse("users and policies would take more than %d bytes; "+
-				"replace lists of topics or groups by prefixes such as orders*", stateBytesMax)
-		}
-		for name := range old {
-			if users[name] == nil {
-				entries = append(entries, statelog.Entry{Table: statelog.Users, Key: name})
-			}
-		}
-		for name, u := range users {
-			if u != old[name] {
-				entries = append(entries, t.entryOf(u))
-			}
-		}
-		return entries, nil
 	}
+	if growth > 0 && t.usersBytes+growth > stateBytesMax {
+		return nil, refuse("users and policies would take more than %d bytes; "+
+			"replace lists of topics or groups by prefixes such as orders*", stateBytesMax)
+	}
+	return entries, nil
 }
 
-func (users userSet) fileBytes() int {
-	data, _ := json.MarshalIndent(users.state(), "", "\t") // cannot fail: only strings
-	return len(data)
+// fileBytes returns what u adds to acl.json, within a few bytes. u may be nil.
+func (u *User) fileBytes() int {
+	if u == nil {
+		return 0
+	}
+	const emptyFile = "{\n\t\"users\": [],\n\t\"acls\": []\n}"
+	data, _ := json.MarshalIndent(userSet{"": u}.state(), "", "\t") // cannot fail: only strings
+	return len(data) - len(emptyFile)
 }
 
 // apply implements statelog.Table.
 func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) (invalid error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	users := maps.Clone(*t.users.Load())
 	for _, e := range entries {
-		old := users[e.Key]
-		delete(users, e.Key)
 		t.revoked = slices.DeleteFunc(t.revoked, func(name string) bool { return name == e.Key })
 		if len(e.Value) == 0 {
 			if t.seed[e.Key] != nil {
 				t.revoked = append(t.revoked, e.Key)
 			}
+			t.setUser(e.Key, nil)
 			continue
 		}
 
-		// The old user has been deleted above on purpose. If the entry cannot be used, the user
-		// must not keep its old password or policies, which the entry may have revoked.
+		// If the entry cannot be used, u is nil and the user is deleted. It must not keep its old
+		// password or policies, which the entry may have revoked.
 		u, err := t.userOfEntry(e)
 		if u != nil {
-			u.succeed(old)
-			users[e.Key] = u
+			u.succeed(t.users[e.Key])
 		}
+		t.setUser(e.Key, u)
 		if err != nil {
 			invalid = statelog.Invalid(e, err)
 		}
 	}
-	t.users.Store(&users)
 	t.announceChange()
 	t.file.Touch()
 	return invalid
@@ -119,20 +125,20 @@ func (t *Table) AddConfigured() *wire.Error {
 	if !t.Manages() || len(t.missingFromSeed()) == 0 {
 		return nil
 	}
-	return t.log.Append(t.planned(func(users userSet) *wire.Error {
+	return t.log.Append(func() ([]statelog.Entry, *wire.Error) {
+		users := userSet{}
 		for _, name := range t.missingFromSeed() {
 			users[name] = t.seed[name]
 		}
-		return nil
-	}))
+		return t.entriesFor(users)
+	})
 }
 
 func (t *Table) missingFromSeed() (missing []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	users := *t.users.Load()
 	for name := range t.seed {
-		if users[name] == nil && !(t.cfg.EnableControllerMode && slices.Contains(t.revoked, name)) {
+		if t.users[name] == nil && !(t.cfg.EnableControllerMode && slices.Contains(t.revoked, name)) {
 			missing = append(missing, name)
 		}
 	}

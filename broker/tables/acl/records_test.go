@@ -2,9 +2,13 @@ package acl
 
 import (
 	"bytes"
+	"encoding/json"
+	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"reflect"
+	"runtime"
 	"testing"
 
 	"peregrine/broker/state/statelog"
@@ -12,6 +16,7 @@ import (
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -91,6 +96,7 @@ func TestUsersAreRestoredFromTheSealedCopy(t *testing.T) {
 	disk := faultfs.New()
 	before := open(t, disk, "/", settings...)
 	before.add("u", "Custom Allow Topic:T Pub")
+	before.checkpoint()
 	sealed, err := sysio.ReadFile(disk, "/"+TierFile)
 	if err != nil || bytes.Contains(sealed, []byte("secret")) {
 		t.Fatalf("%q, %v", sealed, err)
@@ -107,6 +113,53 @@ func TestUsersAreRestoredFromTheSealedCopy(t *testing.T) {
 	if !reflect.DeepEqual(after.Export(), before.Export()) || !bytes.Equal(after.key, before.key) {
 		t.Errorf("restored %+v", after.Export())
 	}
+}
+
+// allocatedBy returns the bytes that f allocates.
+func allocatedBy(f func()) uint64 {
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	f()
+	runtime.ReadMemStats(&after)
+	return after.TotalAlloc - before.TotalAlloc
+}
+
+func TestAChangeCopiesNoOtherUser(t *testing.T) {
+	const users = 2000
+	f := open(t, faultfs.New(), "/", enabled...)
+	for i := range users {
+		f.add(fmt.Sprint("u", i))
+	}
+	// The cheapest of some changes counts, because one of them may make a map or the journal grow.
+	cheapest := uint64(math.MaxUint64)
+	for i := range 5 {
+		cheapest = min(cheapest, allocatedBy(func() { f.add(fmt.Sprint("new", i), "Custom Allow Topic:T Pub") }))
+	}
+	if pointersBytes := uint64(users * 24); cheapest >= pointersBytes {
+		t.Errorf("a new user allocates %d bytes; a copy of the table alone would take %d", cheapest, pointersBytes)
+	}
+}
+
+func TestTheSizeOfTheFileIsCountedAndLimited(t *testing.T) {
+	disk := faultfs.New()
+	f := open(t, disk, "/", enabled...)
+	for i := range 20 {
+		f.add(fmt.Sprint("u", i), "Custom Allow Topic:T Pub")
+	}
+	f.must(f.DeleteUser(f.as("root"), "u0"))
+	f.must(f.DeleteACL(wire.DeleteACLRequestHeader{Subject: "User:u1"}))
+	text, _ := json.MarshalIndent(f.Export(), "", "\t")
+	if difference := f.usersBytes - len(text); max(difference, -difference) > len(text)/100 {
+		t.Errorf("%d bytes are counted for a text of %d", f.usersBytes, len(text))
+	}
+	f.checkpoint()
+	testutil.Equal(t, "the bytes after a restart", open(t, disk, "/", enabled...).usersBytes, f.usersBytes)
+
+	f.usersBytes = stateBytesMax
+	if f.PutACL(f.as("root"), aclOf("u1", "Custom Allow * All")) == nil {
+		t.Error("a full table has grown")
+	}
+	f.must(f.DeleteUser(f.as("root"), "u2"))
 }
 
 func FuzzEntry(f *testing.F) {

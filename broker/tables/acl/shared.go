@@ -39,11 +39,11 @@ func valueOf(u *User) []byte {
 }
 
 // SharedNames implements statelog.Definitions.
-func (t *Table) SharedNames() []string { return slices.Sorted(maps.Keys(*t.users.Load())) }
+func (t *Table) SharedNames() []string { return slices.Sorted(maps.Keys(t.copyOfUsers())) }
 
 // Definition implements statelog.Definitions.
 func (t *Table) Definition(name string) statelog.Definition {
-	value := valueOf((*t.users.Load())[name])
+	value := valueOf(t.user(name))
 	return statelog.Definition{Value: value, Implicit: value != nil && bytes.Equal(value, valueOf(t.seed[name]))}
 }
 
@@ -80,9 +80,9 @@ func (t *Table) userOfValue(name string, value []byte) (*User, error) {
 // users change. newer has the values by name, with nil for a deleted user. It replaces the effect
 // of earlier calls, and of Restrict.
 func (t *Table) Supersede(newer map[string][]byte) {
-	users, superseded := *t.users.Load(), map[*User]*User{}
+	superseded := map[*User]*User{}
 	for name, value := range newer {
-		if u := users[name]; u != nil && !bytes.Equal(value, valueOf(u)) {
+		if u := t.user(name); u != nil && !bytes.Equal(value, valueOf(u)) {
 			superseded[u], _ = t.userOfValue(name, value) // nil without a valid value
 		}
 	}
@@ -97,7 +97,7 @@ func (t *Table) Supersede(newer map[string][]byte) {
 func (t *Table) Restrict() {
 	mayRead := wire.PolicyEntryInfo{Resource: "Cluster:*", Actions: []string{"Get", "List"}, Decision: "Allow"}
 	superseded := map[*User]*User{}
-	for _, u := range *t.users.Load() {
+	for _, u := range t.copyOfUsers() {
 		info := u.info
 		info.UserType = wire.UserNormal
 		// This cannot fail, because the user and the policy are valid.

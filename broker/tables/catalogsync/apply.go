@@ -121,7 +121,7 @@ func (s *Service) applyDefinitions(p position) error {
 	}
 	items = slices.DeleteFunc(items, func(item catalog.Item) bool { return !p.takes(item) })
 	// Group the items by kind. A table applies consecutive entries in one step, and the table of
-	// users copies itself for each step.
+	// topics notifies the name servers for each step.
 	slices.SortStableFunc(items, func(a, b catalog.Item) int { return cmp.Compare(a.Key.Kind(), b.Key.Kind()) })
 	return s.append(func() (entries []statelog.Entry) {
 		for _, item := range items {

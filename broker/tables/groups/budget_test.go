@@ -28,6 +28,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 	if table.Delete("g10"); !full || table.Update(account.None, config) != nil {
 		t.Error("a full table must accept a group only after a deletion")
 	}
+	must(t, table.Save())
 	o.Ledgers = budget.Limited(1)
 	loaded, err := Open(o)
 	must(t, err)

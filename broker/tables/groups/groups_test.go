@@ -152,6 +152,7 @@ func TestForbiddenTopics(t *testing.T) {
 	if !table.ReadForbidden(group, "t") || table.ReadForbidden(group, "u") || table.ReadForbidden([]byte("h"), "t") {
 		t.Error("the wrong pairs are forbidden")
 	}
+	must(t, table.Save())
 	if after := open(t, options(x.PowerCut(nil))); !after.ReadForbidden(group, "t") {
 		t.Error("forgotten by a restart")
 	}
@@ -241,6 +242,7 @@ func TestExistingLongNameCanBeUpdated(t *testing.T) {
 	if rejection := table.Update(account.None, config); rejection != nil {
 		t.Fatal(rejection)
 	}
+	must(t, table.Save())
 	data, err := sysio.ReadFile(x, "subscriptionGroup.json")
 	must(t, err)
 	if !strings.Contains(string(data), `"newer":1`) || !strings.Contains(string(data), `"retryMaxTimes":3`) {
@@ -257,10 +259,11 @@ func TestSavedGroupsSurvivePowerCut(t *testing.T) {
 			if rejection := table.Update(account.None, wire.NewSubscriptionGroupConfig(fmt.Sprint("g", i))); rejection != nil {
 				t.Fatal(rejection)
 			}
+			must(t, table.Save())
 			after := open(t, options(x.PowerCut(r)))
 			for j := range i + 1 {
 				if after.Find(fmt.Sprint("g", j)) == nil {
-					t.Fatalf("seed %d: acknowledged group g%d was lost", seed, j)
+					t.Fatalf("seed %d: saved group g%d was lost", seed, j)
 				}
 			}
 		}

@@ -38,6 +38,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 		table.UpdateOrCreate(account.None, defaultConfig("New")) != nil {
 		t.Error("a full table must accept a topic only after a deletion")
 	}
+	must(t, table.Save())
 	o.Ledgers = budget.Limited(1)
 	if n := open(t, o).Count(); n != table.Count() || n > 120 {
 		t.Errorf("%d of %d topics loaded", n, table.Count())

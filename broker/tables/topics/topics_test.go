@@ -424,6 +424,7 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 		WriteQueueNums: 3}); rejection != nil {
 		t.Fatal(rejection)
 	}
+	must(t, table.Save())
 	data, err := sysio.ReadFile(x, "topics.json")
 	must(t, err)
 	var file struct {
@@ -600,6 +601,7 @@ func TestConcurrentCreation(t *testing.T) {
 			t.Fatalf("registration %d has counter %d", i, counter)
 		}
 	}
+	must(t, table.Save())
 	after := open(t, options(x.PowerCut(nil), nil))
 	if after.Count() != table.Count() || after.DataVersion() != table.DataVersion() {
 		t.Errorf("%d topics at %v in the file, %d at %v in the table",
