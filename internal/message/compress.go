@@ -32,12 +32,28 @@ func IsZlib(body []byte, sysFlag int32) bool {
 // Decompress inflates a body with the codec that sysFlag names (CompressionType). It fails if the
 // result would exceed bytesMax.
 func Decompress(body []byte, sysFlag int32, bytesMax int) ([]byte, error) {
-	var content bytes.Buffer
-	_, _, err := inflateTo(&content, body, sysFlag, bytesMax)
-	if errors.Is(err, ErrInflatesTooMuch) {
-		return nil, err
-	}
-	return content.Bytes(), err
+	content, _, err := DecompressIfFits(nil, body, sysFlag, bytesMax, bytesMax)
+	return content, err
+}
+
+// DecompressIfFits is Decompress for a caller that has room for only roomBytes of content. It
+// checks the whole body and returns the size of the content, but content that does not fit is
+// incomplete. The content is written to buffer, which may be nil, if that has the capacity.
+func DecompressIfFits(buffer, body []byte, sysFlag int32, roomBytes, bytesMax int) (content []byte, size int, err error) {
+	w := cappedWriter{bytes.NewBuffer(buffer[:0]), roomBytes}
+	size, _, err = inflateTo(w, body, sysFlag, bytesMax)
+	return w.kept.Bytes(), size, err
+}
+
+// cappedWriter keeps the first bytesMax bytes, and discards the rest.
+type cappedWriter struct {
+	kept     *bytes.Buffer
+	bytesMax int
+}
+
+func (w cappedWriter) Write(p []byte) (int, error) {
+	w.kept.Write(p[:min(len(p), w.bytesMax-w.kept.Len())])
+	return len(p), nil
 }
 
 // inflateTo writes the content of a compressed body to w, and returns the size of the content. For

@@ -258,3 +258,36 @@ func (h *heldReaders) RunOnLoop() {
 		return true
 	})
 }
+
+// roomWait is the Reader behind AwaitRoom. It has no step but AwaitsRoom.
+type roomWait struct {
+	Request
+	size  int
+	until message.Millis
+	fits  bool
+	then  func(fits bool)
+}
+
+// AwaitRoom is for a response that turns out to be far larger than the records for which it was
+// admitted. It waits until the outbound budget has room for size bytes, the time is up, or c
+// closes. then runs once on the loop, perhaps before AwaitRoom returns. If it gets true, it must
+// write or reserve the response; see netio.Conn.Fits.
+func (c *Conn) AwaitRoom(size int, wait time.Duration, then func(fits bool)) {
+	w := &roomWait{size: size, until: message.SteadyAfter(wait), then: then}
+	c.Read(&w.Request, w)
+}
+
+func (w *roomWait) Try() Outcome {
+	w.fits = w.conn.Net.Fits(w.size)
+	if w.fits {
+		return Outcome{Next: Done}
+	}
+	return Outcome{Next: AwaitsRoom, Until: w.until}
+}
+
+func (w *roomWait) End(*wire.Error)                       { w.then(w.fits) }
+func (w *roomWait) Run(*Worker) Outcome                   { return Outcome{Next: Again} }
+func (w *roomWait) Hold(Step) *wire.Error                 { return nil }
+func (w *roomWait) Unpark() bool                          { return true }
+func (w *roomWait) Interrupted(Step, *wire.Error) Outcome { return Outcome{Next: Done} }
+func (w *roomWait) Cancelling()                           {}

@@ -2,7 +2,6 @@ package grpc
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
@@ -49,6 +48,16 @@ type payload struct {
 	encoding pb.Encoding
 	inflated int   // how many bytes were decompressed to get it
 	err      error // why the body could not be decompressed, and is sent as it is stored
+	// needsRoom, if not 0, is the size of a body that was left out because it exceeds its room.
+	needsRoom int
+}
+
+// room is the memory that a body may take when it is decompressed or converted.
+type room struct {
+	plainBytes int  // a body with more content stays compressed if the SDK can read that
+	bytesMax   int  // a body that would be sent with more bytes is left out
+	isReserved bool // bytesMax has been reserved for this very body
+	isShort    bool // memory for responses is short
 }
 
 // needsInflating reports whether a record's body is compressed, and is not gzip. Only records that
@@ -67,38 +76,44 @@ func storedBody(v *message.View) payload {
 	return payload{bytes: v.Body, encoding: pb.Encoding_GZIP}
 }
 
-// bodyOf returns the body to deliver. A body with more than plainBytes of content stays compressed
-// if the SDK can read that. For the SDKs that take any size, compressing a body again is worth its
-// time only if isMemoryShort.
-func (s encoder) bodyOf(v *message.View, plainBytes int, isMemoryShort bool) payload {
+// bodyOf returns the body to deliver. For the SDKs that take any size, compressing a body again is
+// worth its time only if memory is short.
+func (s encoder) bodyOf(v *message.View, r room) payload {
 	body := storedBody(v)
 	if !needsInflating(v) {
 		return body
 	}
 	readsStored := s.bodies == readsZlib && message.IsZlib(v.Body, v.SysFlag)
-	converts := s.bodies == readsGzip || (s.bodies == readsZlib && !readsStored && isMemoryShort)
+	converts := s.bodies == readsGzip || (s.bodies == readsZlib && !readsStored && r.isShort)
 	if !readsStored && !converts {
-		plainBytes = inflatedBytesMax
+		r.plainBytes = r.bytesMax
 	}
-	content, err := message.Decompress(v.Body, v.SysFlag, plainBytes)
+	var buffer []byte
+	if r.isReserved {
+		// A buffer that grows step by step would take three times the memory that is reserved.
+		buffer = make([]byte, 0, r.plainBytes)
+	}
+	content, size, err := message.DecompressIfFits(buffer, v.Body, v.SysFlag, r.plainBytes, inflatedBytesMax)
 	switch {
-	case err == nil:
-		return payload{bytes: content, encoding: pb.Encoding_IDENTITY, inflated: len(content)}
-	case readsStored && errors.Is(err, message.ErrInflatesTooMuch):
-		// Check the rest too. A body that is corrupt further on, or that has no end, fails in the
-		// SDK, and must not share a receive with other messages.
-		_, body.inflated, err = message.ToZlib(v.Body, inflatedBytesMax)
-		if err == nil {
-			return body
-		}
-	case converts:
-		// Try this after any error, because zstd also fails if only its window exceeds plainBytes.
+	case err != nil:
+	case size <= r.plainBytes:
+		return payload{bytes: content, encoding: pb.Encoding_IDENTITY, inflated: size}
+	case readsStored:
+		body.inflated = size
+		return body
+	case !converts:
+		return payload{needsRoom: size}
+	default:
 		convert := message.ToGzip
 		if s.bodies == readsZlib {
 			convert = message.RecompressAsZlib
 		}
-		var size int
-		if content, size, err = convert(v.Body, v.SysFlag, inflatedBytesMax); err == nil {
+		content, _, err = convert(v.Body, v.SysFlag, inflatedBytesMax)
+		// The pop has been admitted with the stored size, so only the growth needs room.
+		if len(content)-len(v.Body) > r.bytesMax {
+			return payload{needsRoom: len(content)}
+		}
+		if err == nil {
 			return payload{bytes: content, encoding: pb.Encoding_GZIP, inflated: size}
 		}
 	}

@@ -3,6 +3,7 @@ package grpc
 import (
 	"bytes"
 	"crypto/md5"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -352,14 +353,41 @@ func TestBodyStaysCompressedWhileMemoryIsShort(t *testing.T) {
 	}{
 		{readsGzip, 0, "\x00\x00"}, {readsGzip, 16 << 10, "\x1f\x8b"},
 		{readsZlib, 0, "\x00\x00"}, {readsZlib, 16 << 10, "\x78\x9c"},
-		{readsPlain, 16 << 10, "\x00\x00"},
+		{readsPlain, 0, "\x00\x00"},
 	} {
-		var p piece
+		p := piece{isFirst: true}
 		m := pop.Message{}
 		m.View = v
-		p.encode(encoder{Server: quietServer(), bodies: row.bodies}, []pop.Message{m}, true, row.roomBytes)
+		p.encode(encoder{Server: quietServer(), bodies: row.bodies}, []pop.Message{m}, row.roomBytes, 0)
 		if got := string(p.messages[0].body[:2]); got != row.want {
 			t.Errorf("support %d with room for %d bytes: the body begins with %q, want %q", row.bodies, row.roomBytes, got, row.want)
+		}
+	}
+}
+
+func TestBodyThatGrowsBeyondItsRoomIsLeftOutUntilThatIsReserved(t *testing.T) {
+	// The repetitions are too far apart for deflate, so the content cannot be compressed again.
+	block := make([]byte, 100_000)
+	rand.Read(block)
+	content := bytes.Repeat(block, 40)
+	var packed bytes.Buffer
+	w, _ := zstd.NewWriter(&packed)
+	w.Write(content)
+	w.Close()
+	m := pop.Message{}
+	m.View = message.View{Body: packed.Bytes()}
+	m.View.SysFlag = message.SysFlagCompressed | message.SysFlagCompressionZSTD
+	for _, bodies := range []bodySupport{readsGzip, readsZlib, readsPlain} {
+		e := encoder{Server: quietServer(), bodies: bodies}
+		first := piece{isFirst: true}
+		first.encode(e, []pop.Message{m}, 0, 0)
+		if len(first.messages) > 0 || first.needsRoom < len(content) {
+			t.Fatalf("support %d: %d messages, and room for %d bytes is asked for", bodies, len(first.messages), first.needsRoom)
+		}
+		second := piece{isFirst: true}
+		second.encode(e, []pop.Message{m}, 16<<10, first.needsRoom)
+		if second.bodyBytes != first.needsRoom {
+			t.Errorf("support %d: the body has %d bytes, and %d were reserved", bodies, second.bodyBytes, first.needsRoom)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
@@ -91,9 +92,14 @@ func (r *receiver) encoder() encoder {
 
 // piece is a part of the response to a receive.
 type piece struct {
-	messages []encodedMessage
-	inflated int  // receiver.inflated after these messages
-	isLast   bool // any further messages of the result are left for another receive
+	messages  []encodedMessage
+	bodyBytes int  // of these messages, as they are sent
+	inflated  int  // receiver.inflated after these messages
+	isFirst   bool // no message of the result has been sent
+	hasViews  bool // see receiver.hasCopies
+	isLast    bool // any further messages of the result are left for another receive
+	// needsRoom, if not 0, is payload.needsRoom of the message that follows.
+	needsRoom int
 	// problem, if not empty, says why the client may be unable to take the only message.
 	problem string
 }
@@ -108,72 +114,107 @@ func (r *receiver) encodeOffLoop() {
 	c := r.call
 	// The other goroutine must not read r.sent, which the loop resets if the stream closes.
 	rest := r.pop.Result.Messages[r.sent:]
-	isFirst := r.sent == 0
 	e := r.encoder()
-	next := piece{inflated: r.inflated}
+	next := piece{inflated: r.inflated, isFirst: r.sent == 0, hasViews: !r.hasCopies}
+	nc, reserved := c.conn.front.Net, r.needsRoom
 	work := func() error {
 		defer c.conn.beginCostly()()
 		// While memory for responses is short, the pop was admitted by its stored size. So the
 		// bodies then stay compressed, unless they are small.
-		next.encode(e, rest, isFirst, c.conn.front.Net.ResponseBytesMax())
+		next.encode(e, rest, nc.ResponseBytesMax(), reserved)
 		return nil
 	}
-	then := func(err error) {
-		r.encoding = false
-		switch {
-		case c.stream == nil:
-			// The stream closed while the result was being encoded, so receiver.closed could not
-			// release the result. Release it now.
-			r.pop.Result.Release()
-		case err != nil && r.sent > 0:
-			// The status OK has already been sent, so the error cannot be reported. End the
-			// response normally, with fewer messages.
-			c.endReceive()
-		case err != nil:
-			c.fail(err)
-		default:
-			r.sendPiece(&next)
-		}
-	}
-	r.encoding = true
-	if !isFirst {
-		c.onWorker(r.recordBytes, work, then)
-		return
-	}
 
-	// The first piece has the views of the pop, which must not wait for a client. So it cannot use
-	// a control worker, which pauses the jobs of a connection whose client does not read.
-	nc, size := c.conn.front.Net, r.recordBytes
+	// Neither the views of the pop nor a reservation may wait for a client. So a piece that has one
+	// of them cannot use a control worker, which pauses the jobs of a connection whose client does
+	// not read.
+	run, size := c.onWorker, 0
+	if next.hasViews || reserved > 0 {
+		run = c.onGoroutine
+		size = r.recordBytes + reserved
+	}
 	nc.Reserve(size, true)
-	c.onGoroutine(size, work, func(err error) {
+	r.encoding = true
+	run(r.recordBytes, work, func(err error) {
 		if !nc.Closed() {
 			nc.Release(size, true)
 		}
-		then(err)
+		r.endStep(err == nil, err, func() { r.sendPiece(&next) })
 	})
 }
 
+// endStep follows the encoding of a piece, or a wait for room. It calls proceed if that step has
+// succeeded and the stream is open. err is nil for a step that has only run out of time.
+func (r *receiver) endStep(ok bool, err error, proceed func()) {
+	c := r.call
+	r.encoding = false
+	switch {
+	case c.stream == nil:
+		// The stream has closed during the step, so receiver.closed could not release the result.
+		// Release it now.
+		r.pop.Result.Release()
+	case ok:
+		proceed()
+	case r.sent > 0:
+		// The status OK has already been sent, so an error cannot be reported. End the response
+		// normally, with fewer messages.
+		c.endReceive()
+	case err != nil:
+		c.fail(err)
+	default:
+		c.respondWithoutMessages(statusNoMessage)
+	}
+}
+
+// continueWithRoom encodes the next piece once the memory for responses has room for its first
+// body. Without that wait, a few dozen consumers of bodies with 16 MiB of content would exceed the
+// broker's memory. If no room comes in time, the receive ends, and receiver.closed gives the unsent
+// messages back without counting an attempt.
+func (r *receiver) continueWithRoom() {
+	c := r.call
+	// Leave half of the invisible time to the application, and half of the call's time for the
+	// transfer. Messages that have been sent already must not wait at all, because the SDKs pass
+	// them on only when the receive ends.
+	wait := r.pop.Invisible / 2
+	if r.sent > 0 {
+		wait = 0
+	} else if !c.deadline.IsZero() {
+		wait = min(wait, time.Until(c.deadline)/2)
+	}
+	r.encoding = true
+	c.conn.front.AwaitRoom(r.needsRoom, wait, func(fits bool) { r.endStep(fits, nil, r.encodeOffLoop) })
+}
+
 // encode adds unsent messages to p until their decompressed bodies reach encodedBytesMax.
-// roomBytes, if not 0, replaces plainBytesMax because memory for responses is short. After the
-// first piece, encode replaces the records of the remaining messages with copies.
+// roomBytes, if not 0, replaces plainBytesMax because memory for responses is short. reserved,
+// if not 0, is the room that the loop has reserved for the first body. encode stops before a body
+// that lacks room, and replaces the views of the remaining messages with copies.
 //
 // A message that the client may be unable to take gets a receive of its own. The SDKs drop all
 // messages of a receive if one message fails, so its neighbours would fail with it in every
 // attempt, and become dead letters with it.
-func (p *piece) encode(e encoder, rest []pop.Message, isFirst bool, roomBytes int) {
+func (p *piece) encode(e encoder, rest []pop.Message, roomBytes, reserved int) {
+	bytesMax := cmp.Or(roomBytes, plainBytesMax)
 	for end := p.inflated + encodedBytesMax; p.inflated < end && !p.isLast && len(rest) > 0; rest = rest[1:] {
 		m := &rest[0]
-		body := e.bodyOf(&m.View, max(cmp.Or(roomBytes, plainBytesMax)-p.inflated, 0), roomBytes > 0)
+		body := e.bodyOf(&m.View, room{plainBytes: max(bytesMax-p.inflated, 0), bytesMax: cmp.Or(reserved, bytesMax),
+			isReserved: reserved > 0, isShort: roomBytes > 0 && reserved == 0})
+		if body.needsRoom > 0 {
+			p.needsRoom = body.needsRoom
+			break
+		}
+		reserved = 0
 		head := e.appendHead(nil, receivedMessageField, &m.View, body, m)
 		problem := e.whyUndeliverable(len(head), body)
 		p.inflated += body.inflated
 		p.isLast = problem != "" || p.inflated >= inflatedBytesMax
-		if isAlone := isFirst && len(p.messages) == 0; problem == "" || isAlone {
+		if isAlone := p.isFirst && len(p.messages) == 0; problem == "" || isAlone {
 			p.messages = append(p.messages, encodedMessage{head, body.bytes})
+			p.bodyBytes += len(body.bytes)
 			p.problem = problem
 		}
 	}
-	for i := 0; i < len(rest) && isFirst && !p.isLast; i++ {
+	for i := 0; i < len(rest) && p.hasViews && !p.isLast; i++ {
 		rest[i].Record = bytes.Clone(rest[i].Record)
 		_ = message.ParseView(rest[i].Record, &rest[i].View) // these bytes have been parsed before
 	}
@@ -181,8 +222,8 @@ func (p *piece) encode(e encoder, rest []pop.Message, isFirst bool, roomBytes in
 
 func (r *receiver) sendPiece(p *piece) {
 	c, stream := r.call, r.call.stream
-	isFirst := r.sent == 0
 	r.inflated = p.inflated
+	r.needsRoom = p.needsRoom
 	if p.problem != "" {
 		r.isUndeliverable = true
 		r.reportUndeliverable(p.problem)
@@ -192,10 +233,10 @@ func (r *receiver) sendPiece(p *piece) {
 		c.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, slices.Clone(r.handles[end:]), pop.Unsent)
 		r.handles = r.handles[:end]
 	}
-	if isFirst {
+	if p.isFirst && len(p.messages) > 0 {
 		stream.Send(receivedOK)
 	}
-	c.conn.front.Net.Borrow(r.recordBytes)
+	c.conn.front.Net.Borrow(p.bodyBytes)
 	// A failed write closes the call within Send. receiver.closed has then released the records,
 	// and given the messages back.
 	for i := 0; i < len(p.messages) && !c.isDone(); i++ {
@@ -212,13 +253,14 @@ func (r *receiver) sendPiece(p *piece) {
 		c.endReceive()
 		return
 	}
-	if isFirst {
+	if p.hasViews {
 		// The copies count for this connection. They are kept until the client has read them.
+		r.hasCopies = true
 		r.pop.Result.ReleaseRecords()
 		stream.Charge(r.recordBytes)
 	}
 	if !stream.IsBackedUp() {
-		r.encodeOffLoop()
+		r.continueWithRoom()
 	}
 }
 
@@ -229,7 +271,7 @@ func (r *receiver) drained() {
 	if r.sent == len(r.handles) {
 		r.pop.Resume()
 	} else if !r.encoding {
-		r.encodeOffLoop()
+		r.continueWithRoom()
 	}
 }
 
@@ -267,7 +309,7 @@ func (r *receiver) closed(undelivered bool, receipt uint32) {
 		}
 		r.call.conn.front.Loop.GiveBackHandles(r.pop.Group, r.pop.Topic, lost, why)
 	}
-	// A goroutine that is encoding still reads the records; encodeOffLoop releases them afterwards.
+	// A goroutine that is encoding still reads the records; endStep releases them afterwards.
 	if !r.encoding {
 		r.pop.Result.Release()
 	}

@@ -68,7 +68,7 @@ func (s encoder) appendHead(dst []byte, field uint64, v *message.View, body payl
 // appendCopiedMessage appends a record, with its body, to a Telemetry command for the client of c.
 func (c *session) appendCopiedMessage(dst []byte, field uint64, v *message.View) []byte {
 	e := encoder{Server: c.server, topic: appendStoredText(nil, 2, v.Topic), bodies: c.bodies}
-	body := e.bodyOf(v, plainBytesMax, false)
+	body := e.bodyOf(v, room{plainBytes: plainBytesMax, bytesMax: inflatedBytesMax})
 	return append(e.appendHead(dst, field, v, body, nil), body.bytes...)
 }
 

@@ -42,7 +42,9 @@ type receiver struct {
 	sent            int
 	recordBytes     int  // of the result
 	inflated        int  // bytes that were decompressed for the messages that have been encoded
-	encoding        bool // another goroutine has the result
+	needsRoom       int  // payload.needsRoom of the next message
+	hasCopies       bool // the unsent records of the result are copies, and no longer views
+	encoding        bool // another goroutine has the result, or the next piece waits for room
 	isUndeliverable bool // the response has only one message, which the client may be unable to take
 }
 

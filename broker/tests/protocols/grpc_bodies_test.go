@@ -10,6 +10,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -171,6 +172,53 @@ func TestReceiveIsCountedByTheSizeThatIsSent(t *testing.T) {
 		Expect(rust, pb.Code_OK, rust.AckMessage, AckOf(group, first...))
 		rust.ExpectIDs(ReceiveOf("T", group), "8#1 9#1")
 	}
+}
+
+// Together, the consumers' bodies are several times the memory for responses.
+func TestConsumersOfLargeContentsWaitForMemoryAndAreNotClosed(t *testing.T) {
+	t.Parallel()
+	const consumers, contentBytes = 12, 5 << 20
+	b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(16<<20)))
+	b.AddTopic("T", "", 1)
+	compressed("zstd", make([]byte, contentBytes)).send(b, "X")
+	b.Settle()
+	var receiving sync.WaitGroup
+	for i := range consumers {
+		c := dialSDK(b, []string{"RUST", "JAVA"}[i%2], "5.0.0")
+		receiving.Go(func() {
+			status, messages, err := c.Poll(c.Ctx, ReceiveOf("T", fmt.Sprint("G", i)))
+			if err != nil || IDs(messages) != "X#1" {
+				t.Errorf("consumer %d got %q with %v, %v", i, IDs(messages), status, err)
+			} else if content, _ := contentOf(t, messages[0]); len(content) != contentBytes {
+				t.Errorf("consumer %d got %d bytes of content", i, len(content))
+			}
+		})
+	}
+	receiving.Wait()
+	testutil.Equal(t, "the connections that were closed for their memory", b.Evicted(), 0)
+}
+
+func TestMessageThatFindsNoMemoryReturnsWithoutAnAttempt(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(8<<20)))
+		b.AddTopic("T", "", 1)
+		compressed("zlib", make([]byte, 5<<20)).send(b, "X")
+		b.Settle()
+		stalled := DialHTTP2(t, b.GRPCTarget)
+		stalled.Metadata = map[string][]string{"x-mq-language": {"RUST"}}
+		stalled.Call(pb.MessagingService_ReceiveMessage_FullMethodName, Encode(ReceiveOf("T", "stalled")), 0)
+		time.Sleep(100 * time.Millisecond)
+
+		c := dialSDK(b, "RUST", "5.0.0")
+		ctx, cancel := context.WithTimeout(c.Ctx, 5*time.Second) // half of it ends before the stalled client is closed
+		defer cancel()
+		status, _, err := c.Poll(ctx, ReceiveOf("T", "G"))
+		testutil.Equal(t, "the error of the receive", err, nil)
+		testutil.Equal(t, "its status", status.GetCode(), pb.Code_MESSAGE_NOT_FOUND)
+		stalled.Conn.Close()
+		c.ExpectIDs(ReceiveOf("T", "G"), "X#1")
+	})
 }
 
 // consumeAllThatFits acknowledges messages until it has had want. Like the SDKs, it drops a receive
