@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"peregrine/broker/tables/clients"
+	"peregrine/internal/nested"
 	"peregrine/store"
 )
 
@@ -18,18 +19,13 @@ type registry struct {
 	mu       sync.RWMutex
 	subs     map[subKey]*subscription
 	watchers map[string][]watcher // by the name of a topic or retry topic
-	owners   map[ownerKey]struct{}
+	// owners has the subscriptions in which a connection has or has had renewed deliveries.
+	owners map[clients.ConnID]map[*subscription]bool
 
 	size atomic.Int64 // len(subs), so that dispatch takes no lock while POP is unused
 }
 
 type subKey struct{ group, topic string }
-
-// ownerKey says that a connection has or has had renewed deliveries in a subscription.
-type ownerKey struct {
-	owner clients.ConnID
-	sub   *subscription
-}
 
 // watcher is a subscription that reads a topic. retry says whether that is the subscription's own
 // topic (0) or one of its retry topics, as in Handle.Retry.
@@ -39,7 +35,8 @@ type watcher struct {
 }
 
 func newRegistry() *registry {
-	return &registry{subs: map[subKey]*subscription{}, watchers: map[string][]watcher{}, owners: map[ownerKey]struct{}{}}
+	return &registry{subs: map[subKey]*subscription{}, watchers: map[string][]watcher{},
+		owners: map[clients.ConnID]map[*subscription]bool{}}
 }
 
 // find returns a subscription, or nil.
@@ -106,23 +103,18 @@ func (r *registry) arrived(q *store.Queue) {
 func (r *registry) addOwner(owner clients.ConnID, sub *subscription) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.owners[ownerKey{owner, sub}] = struct{}{}
+	nested.Set(r.owners, owner, sub, true)
 }
 
 func (r *registry) removeOwner(owner clients.ConnID, sub *subscription) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.owners, ownerKey{owner, sub})
+	nested.Delete(r.owners, owner, sub)
 }
 
 // ownedBy returns the subscriptions in which owner may have renewed deliveries.
-func (r *registry) ownedBy(owner clients.ConnID) (subs []*subscription) {
+func (r *registry) ownedBy(owner clients.ConnID) []*subscription {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for key := range r.owners {
-		if key.owner == owner {
-			subs = append(subs, key.sub)
-		}
-	}
-	return subs
+	return slices.Collect(maps.Keys(r.owners[owner]))
 }
