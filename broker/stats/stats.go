@@ -6,12 +6,16 @@
 package stats
 
 import (
+	"maps"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
+	"peregrine/internal/nested"
 )
 
 // Kind is one family of items; its key is a topic, or topic@group.
@@ -157,15 +161,33 @@ type Table struct {
 
 	mu       sync.RWMutex // guards the fields below, but not the items' contents
 	items    [kinds]map[string]*Item
+	byName   map[string]map[itemID]bool // see itemID.names
 	count    int
 	memory   *budget.Pool
 	rejected uint64
 	last     [3]message.Millis // time of the last sample of each window
 }
 
+// itemID names an item.
+type itemID struct {
+	kind Kind
+	key  string
+}
+
+// names returns the keys of Table.byName under which an item is listed: its topic, and its group
+// with the @ before it. That index lets a deletion find its items without visiting all others.
+func (id itemID) names() []string {
+	topic, _, hasGroup := strings.Cut(id.key, "@")
+	if !hasGroup {
+		return []string{topic}
+	}
+	return []string{topic, id.key[strings.LastIndexByte(id.key, '@'):]}
+}
+
 // New returns an empty table whose windows start at now. ledgers may be nil.
 func New(now message.Millis, ledgers *budget.Ledgers) *Table {
 	t := &Table{last: [3]message.Millis{now, now, now}, memory: ledgers.Open(budget.Statistics)}
+	t.byName = map[string]map[itemID]bool{}
 	for k := range t.items {
 		t.items[k] = make(map[string]*Item)
 	}
@@ -204,6 +226,10 @@ func (t *Table) add(k Kind, key string) *Item {
 		i = &Item{owner: owner}
 		t.items[k][key] = i
 		t.count++
+		id := itemID{k, key}
+		for _, name := range id.names() {
+			nested.Set(t.byName, name, id, true)
+		}
 	}
 	return i
 }
@@ -270,23 +296,41 @@ func (t *Table) Each(visit func(k Kind, key string, value int64)) {
 
 // Remove deletes the matching items.
 func (t *Table) Remove(matches func(k Kind, key string) bool) {
-	var found [kinds][]string
+	var found []itemID
 	t.scan(func(k Kind, key string, _ *Item) {
 		if matches(k, key) {
-			found[k] = append(found[k], key)
+			found = append(found, itemID{k, key})
 		}
 	})
-	for k, keys := range found {
-		for _, key := range keys {
-			t.mu.Lock()
-			if i := t.items[k][key]; i != nil {
-				i.removed.Store(true)
-				delete(t.items[k], key)
-				t.count--
-				t.memory.Add(i.owner, -sizeOf(key))
+	t.remove(found)
+}
+
+// RemoveTopic deletes the items of a topic, including those of its groups.
+func (t *Table) RemoveTopic(name string) { t.remove(t.listedUnder(name)) }
+
+// RemoveGroup deletes the items of a group.
+func (t *Table) RemoveGroup(name string) { t.remove(t.listedUnder("@" + name)) }
+
+func (t *Table) listedUnder(name string) []itemID {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.Collect(maps.Keys(t.byName[name]))
+}
+
+// remove takes the lock for one item at a time, so that event loops do not wait.
+func (t *Table) remove(list []itemID) {
+	for _, id := range list {
+		t.mu.Lock()
+		if i := t.items[id.kind][id.key]; i != nil {
+			i.removed.Store(true)
+			delete(t.items[id.kind], id.key)
+			for _, name := range id.names() {
+				nested.Delete(t.byName, name, id)
 			}
-			t.mu.Unlock()
+			t.count--
+			t.memory.Add(i.owner, -sizeOf(id.key))
 		}
+		t.mu.Unlock()
 	}
 }
 

@@ -2,10 +2,12 @@ package stats
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 // The windows agree with a model that keeps the full history, at every second of two days.
@@ -80,6 +82,26 @@ func TestItemsAreBoundedAndRemoved(t *testing.T) {
 	if _, ok := KindOf("NOTHING"); ok {
 		t.Error("KindOf accepted an unknown name")
 	}
+}
+
+func TestDeletionsFindTheirItemsInTheIndex(t *testing.T) {
+	table := New(0, nil)
+	for _, key := range []string{"a", "b", "a@a", "a@b", "b@a", "b@b", "ab@ab"} {
+		table.Add(GroupGetNums, []byte(key), 1)
+	}
+	expect := func(want string) {
+		t.Helper()
+		var keys []string
+		table.Each(func(_ Kind, key string, _ int64) { keys = append(keys, key) })
+		slices.Sort(keys)
+		testutil.Equal(t, "the keys", strings.Join(keys, " "), want)
+	}
+	table.RemoveTopic("a")
+	expect("ab@ab b b@a b@b")
+	table.RemoveGroup("b")
+	expect("ab@ab b b@a")
+	table.Remove(func(Kind, string) bool { return true })
+	testutil.Equal(t, "the names in the index of an empty table", len(table.byName), 0)
 }
 
 func TestAddAllocatesNothing(t *testing.T) {

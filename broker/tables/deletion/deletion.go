@@ -6,7 +6,6 @@ package deletion
 import (
 	"errors"
 	"iter"
-	"strings"
 
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
@@ -79,7 +78,7 @@ func (s *Service) Finish() error {
 	}
 	for _, name := range deleted {
 		s.o.Pulled.RemoveTopic(name)
-		s.o.Stats.Remove(func(_ stats.Kind, key string) bool { return key == name || strings.HasPrefix(key, name+"@") })
+		s.o.Stats.RemoveTopic(name)
 	}
 	return failed
 }
@@ -206,8 +205,7 @@ func (s *Service) offsetRemoval(group string) (entries []statelog.Entry) {
 // forgetGroup removes what the memory has of a deleted group, and then what POP has committed
 // between the deletion and Prune.
 func (s *Service) forgetGroup(name string, cleanOffset bool) *wire.Error {
-	suffix := "@" + name
-	s.o.Stats.Remove(func(_ stats.Kind, key string) bool { return strings.HasSuffix(key, suffix) })
+	s.o.Stats.RemoveGroup(name)
 	if cleanOffset {
 		s.o.Pulled.RemoveGroup(name)
 	}

@@ -1,7 +1,9 @@
 package deletion
 
 import (
+	"maps"
 	"slices"
+	"strings"
 
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/topics"
@@ -36,8 +38,7 @@ func (s *Service) FinishTopic(name string) error {
 // deleteLateRetryTopics follows the deletion of a topic. POP may have created a retry topic after
 // the list of those was made, and its retries would reach the consumers of a successor.
 func (s *Service) deleteLateRetryTopics(topic string) error {
-	late := s.PopRetryTopics(topic)
-	late = slices.DeleteFunc(late, func(name string) bool { return s.o.Topics.Find(name) == nil })
+	late := s.popRetryTopicsAmong(s.listedRetryTopics(topic), topic)
 	if len(late) == 0 || s.o.Topics.Find(topic) != nil {
 		return nil
 	}
@@ -48,35 +49,42 @@ func (s *Service) deleteLateRetryTopics(topic string) error {
 }
 
 // PopRetryTopics returns the retry topics that are deleted with a topic.
-func (s *Service) PopRetryTopics(topic string) (list []string) {
-	// The length is checked first, because the name is copied for each group.
-	if !s.o.ClearsRetryTopics || len(topic) > topics.RetryNameBytesMax {
-		return nil
+func (s *Service) PopRetryTopics(topic string) []string {
+	// Look in the offsets and in the store too, and not only in the table. A crash may have
+	// interrupted an earlier deletion, so that a retry topic's entry in the table is gone while the
+	// rest remains.
+	list := slices.AppendSeq(s.listedRetryTopics(topic), maps.Keys(s.o.Offsets.Furthest(wire.RetryPrefix)))
+	for q := range s.o.Store.Queues {
+		if strings.HasPrefix(q.Topic(), wire.RetryPrefix) {
+			list = append(list, q.Topic())
+		}
 	}
+	return s.popRetryTopicsAmong(list, topic)
+}
 
-	// Consider all known groups, and not only the groups with offsets in the topic. A crash may
-	// have interrupted an earlier deletion, so that the topic's offsets or a retry topic's entry in
-	// the table are gone while the rest remains.
-	candidates := s.o.Offsets.GroupsOf(topic)
-	known, _, _ := s.o.Groups.Snapshot()
-	for _, g := range known {
-		candidates = append(candidates, g.Config().GroupName)
-	}
-	slices.Sort(candidates)
-	for _, group := range slices.Compact(candidates) {
-		for _, name := range []string{wire.PopRetryTopic(group, topic, 1), wire.PopRetryTopic(group, topic, 2)} {
-			if s.hasRemains(group, name) && !s.usedByOtherGroup(name, group) {
-				list = append(list, name)
-			}
+// listedRetryTopics returns the retry topics in the table whose names end with suffix.
+func (s *Service) listedRetryTopics(suffix string) (list []string) {
+	for _, rest := range s.o.Topics.GroupsNamed() {
+		if strings.HasSuffix(rest, suffix) && s.o.Topics.Find(wire.RetryPrefix+rest) != nil {
+			list = append(list, wire.RetryPrefix+rest)
 		}
 	}
 	return list
 }
 
-// hasRemains reports whether anything exists of a POP retry topic, which always has a queue 0.
-func (s *Service) hasRemains(group, topic string) bool {
-	_, hasOffset := s.o.Offsets.Query([]byte(group), []byte(topic), 0)
-	return hasOffset || s.o.Topics.Find(topic) != nil || s.o.Store.LookupQueue([]byte(topic), 0) != nil
+// popRetryTopicsAmong keeps those retry topics of list that are deleted with topic. Each is the POP
+// retry topic of a known group, and belongs to no other group.
+func (s *Service) popRetryTopicsAmong(list []string, topic string) []string {
+	list = slices.DeleteFunc(list, func(name string) bool {
+		rest := name[len(wire.RetryPrefix):]
+		group := rest[:max(len(rest)-len("_")-len(topic), 0)]
+		if base, retry := wire.PopBaseTopic(group, name); retry == 0 || base != topic || !s.o.ClearsRetryTopics {
+			return true
+		}
+		isKnown := s.o.Groups.Find(group) != nil || s.o.Offsets.Of(group, topic) != nil
+		return !isKnown || s.usedByOtherGroup(name, group)
+	})
+	return slices.Compact(slices.Sorted(slices.Values(list)))
 }
 
 // retryTopicsOf returns the retry topics of both kinds that exist for a group and for no other.

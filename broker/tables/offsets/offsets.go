@@ -24,6 +24,7 @@ import (
 	"peregrine/broker/tables/quota"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/nested"
 	"peregrine/internal/sysio"
@@ -91,6 +92,7 @@ func Open(o Options) (*Table, error) {
 		return nil, err
 	}
 	t.groups = make(map[string]map[string]*pair)
+	t.topics = make(map[string]*linked.List[*pair])
 	t.resets = make(map[string]map[string]map[message.QueueID]message.QueueOffset)
 	t.version = wire.DataVersion{Timestamp: int64(t.now())}
 	t.versionStep = uint64(cmp.Or(o.VersionStep, defaultVersionStep))
@@ -261,9 +263,11 @@ func (t *Table) nextVersion() {
 // RemoveTopics deletes the offsets and pending resets of a set of topics, in one pass and without a
 // record. A master appends TopicRemoval instead.
 func (t *Table) RemoveTopics(topics map[string]bool) {
-	t.removeTopics(topics)
-	if t.onSlave != nil {
-		t.onSlave.removeTopics(topics)
+	for topic := range topics {
+		t.Positions.RemoveTopic(topic)
+		if t.onSlave != nil {
+			t.onSlave.RemoveTopic(topic)
+		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -22,6 +22,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -487,4 +488,19 @@ func TestLateRequestsLeaveNoOffsetForASuccessor(t *testing.T) {
 			t.Errorf("the broker's own writes have left %v, and the assignment has got %v", left, rejection)
 		}
 	}
+}
+
+func TestPairsAreListedByTopicUntilTheyAreRemoved(t *testing.T) {
+	positions := NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions))
+	for _, group := range []string{"a", "b", "c"} {
+		for _, topic := range []string{"T", "U"} {
+			positions.Commit(account.None, []byte(group), []byte(topic), 0, 1)
+			positions.Commit(account.None, []byte(group), []byte(topic), 1, 1)
+		}
+	}
+	positions.RemoveGroup("b")
+	testutil.Equal(t, "the groups of T", fmt.Sprint(positions.GroupsOf("T")), "[a c]")
+	positions.RemoveTopic("T")
+	testutil.Equal(t, "the topics of a", fmt.Sprint(positions.TopicsOf("a")), "[U]")
+	testutil.Equal(t, "the topics in the index", len(positions.topics), 1)
 }

@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/internal/nested"
 )
@@ -22,6 +23,7 @@ type Positions struct {
 
 	mu          sync.RWMutex // guards the fields below, not the offsets
 	groups      map[string]map[string]*pair
+	topics      map[string]*linked.List[*pair] // the same pairs by topic
 	memory      *budget.Pool
 	lightMemory *budget.Pool // for lite topics, and with light for all pairs with a light name
 	light       bool         // enableLmq; constant
@@ -51,11 +53,12 @@ type pair struct {
 	isUsed, lacksActivityEntry bool
 	activeAt                   message.Millis
 
-	next      *pair         // in unlogged, which guards it
-	offsets   []queueOffset // sorted by id; adding one also requires Positions.mu
-	bytes     int64         // guarded by Positions.mu
-	owner     account.ID    // changing it requires both locks
-	committer account.ID    // of the last change, who is charged for its record; guarded by mu
+	ofTopic   linked.Element[*pair] // in Positions.topics; guarded by Positions.mu
+	next      *pair                 // in unlogged, which guards it
+	offsets   []queueOffset         // sorted by id; adding one also requires Positions.mu
+	bytes     int64                 // guarded by Positions.mu
+	owner     account.ID            // changing it requires both locks
+	committer account.ID            // of the last change, who is charged for its record; guarded by mu
 }
 
 // queueOffset is an element of a slice and not of a map, which would take three times the memory
@@ -83,7 +86,8 @@ func (p *pair) search(id message.QueueID) (i int, known bool) {
 // NewPositions returns an empty set that counts in memory. It takes no positions in lite topics.
 func NewPositions(memory *budget.Pool) *Positions {
 	noRoom := budget.NewLedgers(budget.Memory{}).Open(budget.LightOffsets)
-	return &Positions{groups: make(map[string]map[string]*pair), memory: memory, lightMemory: noRoom}
+	return &Positions{groups: make(map[string]map[string]*pair), topics: make(map[string]*linked.List[*pair]),
+		memory: memory, lightMemory: noRoom}
 }
 
 func (t *Positions) find(group, topic []byte) *pair {
@@ -284,6 +288,11 @@ func (t *Positions) addLocked(by account.ID, group, topic string, id message.Que
 		p = &pair{group: group, topic: topic, bytes: pairSize(group, topic)}
 		memory.Add(p.owner, p.bytes)
 		nested.Set(t.groups, group, topic, p)
+		if t.topics[topic] == nil {
+			t.topics[topic] = new(linked.List[*pair])
+		}
+		p.ofTopic.Value = p
+		t.topics[topic].PushBack(&p.ofTopic)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -354,10 +363,8 @@ func (t *Positions) scan(visit func(Pair)) {
 }
 
 // RemoveTopic deletes the offsets of a topic.
-func (t *Positions) RemoveTopic(topic string) { t.removeTopics(map[string]bool{topic: true}) }
-
-func (t *Positions) removeTopics(topics map[string]bool) {
-	for _, p := range t.filter(func(p Pair) bool { return topics[p.Topic] }) {
+func (t *Positions) RemoveTopic(topic string) {
+	for _, p := range t.PairsOf(topic) {
 		t.remove(p.Group, p.Topic)
 	}
 }
@@ -374,6 +381,10 @@ func (t *Positions) removeLocked(group, topic string) {
 		return
 	}
 	t.memoryOf(group, topic).Add(topics[topic].owner, -topics[topic].bytes)
+	topics[topic].ofTopic.Remove()
+	if t.topics[topic].Len() == 0 {
+		delete(t.topics, topic)
+	}
 	nested.Delete(t.groups, group, topic)
 	t.file.Touch()
 }
@@ -414,8 +425,15 @@ func (t *Positions) Furthest(prefix string) map[string]map[message.QueueID]messa
 }
 
 // PairsOf returns the pairs of a topic, in no particular order.
-func (t *Positions) PairsOf(topic string) []Pair {
-	return t.filter(func(p Pair) bool { return p.Topic == topic })
+func (t *Positions) PairsOf(topic string) (pairs []Pair) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if list := t.topics[topic]; list != nil {
+		for _, p := range list.Values() {
+			pairs = append(pairs, Pair{p.group, topic, p})
+		}
+	}
+	return pairs
 }
 
 func (t *Positions) filter(keep func(Pair) bool) (pairs []Pair) {
