@@ -40,7 +40,6 @@ type Modes struct {
 	log     *statelog.Log
 	file    *statefile.File
 	memory  *budget.Pool
-	charged map[account.ID]int64 // as of the last call of fits; guarded by mu
 	deleted func(subKey) bool
 
 	mu    sync.Mutex // guards the fields below
@@ -59,6 +58,7 @@ func openModes(o Options) (*Modes, error) {
 		m.modes, err = parseModes(data)
 		return err
 	})
+	m.chargeAll(1)
 	m.file.Touch()
 	o.Log.Register(statelog.Modes, statelog.Table{Apply: m.apply, File: m.file, Save: m.save})
 	return m, err
@@ -102,10 +102,10 @@ func (m *Modes) Set(by account.ID, mode Mode) *wire.Error {
 		if !known {
 			mode.Owner = by.Username()
 		}
-		if !known && !m.fits(by, mode, func(subKey) bool { return false }) {
+		if !known && !m.memory.Fits(by, mode.bytes()) {
 			// Modes outlive their groups and topics, and are given up only when space is needed.
 			entries = m.prune()
-			if !m.fits(by, mode, m.deleted) {
+			if !m.fitsAfterPrune(by, mode) {
 				full := wire.NewError(wire.ResponseSystemError,
 					"the table of request modes (PULL or POP) is full; delete unused groups or topics")
 				return nil, owners.Rejection(by, budget.Modes, full)
@@ -115,24 +115,27 @@ func (m *Modes) Set(by account.ID, mode Mode) *wire.Error {
 	})
 }
 
-// fits reports whether the account by has room for the mode added, if the modes for which isGone is
-// true are removed. It also brings the memory charges up to date. It scans the whole table, as does
-// the save that follows each change. It requires mu.
-func (m *Modes) fits(by account.ID, added Mode, isGone func(subKey) bool) bool {
-	held := map[account.ID]int64{}
+// fitsAfterPrune reports whether the account by has room for the mode added once the entries of
+// prune are applied. It requires mu.
+func (m *Modes) fitsAfterPrune(by account.ID, added Mode) bool {
 	for key, mode := range m.modes {
-		if !isGone(key) {
-			held[account.User(mode.Owner)] += mode.bytes()
+		if m.deleted(key) {
+			m.charge(mode, -1)
+			defer m.charge(mode, 1)
 		}
 	}
-	for id, n := range m.charged {
-		m.memory.Add(id, min(held[id]-n, 0))
-	}
-	for id, n := range held {
-		m.memory.Add(id, max(n-m.charged[id], 0))
-	}
-	m.charged = held
 	return m.memory.Fits(by, added.bytes())
+}
+
+// charge adds the memory of a mode to its owner's account, or with the sign -1 removes it.
+func (m *Modes) charge(mode Mode, sign int64) {
+	m.memory.Add(account.User(mode.Owner), sign*mode.bytes())
+}
+
+func (m *Modes) chargeAll(sign int64) {
+	for _, mode := range m.modes {
+		m.charge(mode, sign)
+	}
 }
 
 // entry returns the state log entry that stores m, or that deletes the mode if m.Mode is empty. The
@@ -152,8 +155,12 @@ func (m *Modes) apply(entries []statelog.Entry, _ message.PhyOffset) error {
 			return statelog.Invalid(e, err)
 		}
 		key := subKey{mode.ConsumerGroup, mode.Topic}
+		if old, known := m.modes[key]; known {
+			m.charge(old, -1)
+		}
 		delete(m.modes, key)
 		if mode.Mode != "" {
+			m.charge(mode, 1)
 			m.modes[key] = mode
 		}
 	}
@@ -219,7 +226,9 @@ func (m *Modes) Mirror(body []byte) error {
 	// The master is polled, and the file should be written only after a change.
 	m.mu.Lock()
 	if !maps.Equal(modes, m.modes) {
+		m.chargeAll(-1)
 		m.modes = modes
+		m.chargeAll(1)
 		m.file.Touch()
 	}
 	m.mu.Unlock()

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"reflect"
 	"strings"
 
@@ -170,17 +169,15 @@ func (t *Table) CheckReference(name string) *wire.Error {
 // SetReadForbidden forbids or allows a group's pulls from a topic. The caller validates the names.
 func (t *Table) SetReadForbidden(by account.ID, group, topic string, forbid bool) *wire.Error {
 	return t.log.ChangeFor(by, func() ([]statelog.Entry, *wire.Error) {
-		all := *t.forbidden.Load()
-		bits := all[group][topic] &^ readForbiddenBit
+		t.mu.RLock()
+		old, pairs := t.forbidden[group][topic], t.forbiddenPairs
+		t.mu.RUnlock()
+		bits := old &^ readForbiddenBit
 		if forbid {
 			bits |= readForbiddenBit
 		}
-		if bits == all[group][topic] {
+		if bits == old {
 			return nil, nil
-		}
-		pairs := 0
-		for _, topics := range all {
-			pairs += len(topics)
 		}
 		size := forbiddenSize(group, map[string]int32{topic: bits})
 		if by.IsTenant() {
@@ -199,13 +196,15 @@ func (t *Table) SetReadForbidden(by account.ID, group, topic string, forbid bool
 	})
 }
 
-// setForbidden replaces the entries of a group. The caller holds admin.
+// setForbidden replaces the entries of a group. The caller holds admin, unless the table is not
+// shared yet.
 func (t *Table) setForbidden(group string, topics map[string]int32) {
-	all := maps.Clone(*t.forbidden.Load())
-	t.memory.Add(account.None, forbiddenSize(group, topics)-forbiddenSize(group, all[group]))
-	all[group] = topics
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.memory.Add(account.None, forbiddenSize(group, topics)-forbiddenSize(group, t.forbidden[group]))
+	t.forbiddenPairs += len(topics) - len(t.forbidden[group])
+	t.forbidden[group] = topics
 	if len(topics) == 0 {
-		delete(all, group)
+		delete(t.forbidden, group)
 	}
-	t.forbidden.Store(&all)
 }

@@ -63,18 +63,20 @@ type Table struct {
 	attributes attribute.Set
 	light      *weakmap.Map[Group] // nil without enableLmq
 
-	forbidden atomic.Pointer[map[string]map[string]int32] // group → topic → bits; copy-on-write under admin
-
 	memory *budget.Pool
 	warned atomic.Int64 // minute of the last warning about a full table
 	admin  sync.Mutex   // serializes records with Mirror; before mu
 
-	mu        sync.RWMutex // guards the fields below
-	byName    map[string]*Group
-	version   wire.DataVersion
-	rest      statefile.Extra
-	unlogged  []string   // see logSoonLocked
-	deletions []deletion // the latest, oldest first; see IsDeletedAfter
+	mu      sync.RWMutex // guards the fields below
+	byName  map[string]*Group
+	version wire.DataVersion
+	rest    statefile.Extra
+	// forbidden has bits by group and topic. Its inner maps are immutable, and changing it requires
+	// admin too.
+	forbidden      map[string]map[string]int32
+	forbiddenPairs int
+	unlogged       []string   // see logSoonLocked
+	deletions      []deletion // the latest, oldest first; see IsDeletedAfter
 }
 
 // Group is one subscription group.
@@ -163,13 +165,9 @@ func Open(o Options) (_ *Table, err error) {
 		t.version = *loaded.version
 	}
 	t.rest = loaded.rest
-	forbidden := loaded.forbidden
-	if forbidden == nil {
-		forbidden = map[string]map[string]int32{}
-	}
-	t.forbidden.Store(&forbidden)
-	for group, topics := range forbidden {
-		t.memory.Add(account.None, forbiddenSize(group, topics))
+	t.forbidden = map[string]map[string]int32{}
+	for group, topics := range loaded.forbidden {
+		t.setForbidden(group, topics)
 	}
 	for name, config := range loaded.configs {
 		extra := loaded.extras[name]
@@ -376,9 +374,11 @@ func (t *Table) bumpLocked() {
 
 // ReadForbidden reports whether a group is forbidden to pull from a topic.
 //
-// hot: 0 allocs, no locks.
+// hot: 0 allocs, one read lock.
 func (t *Table) ReadForbidden(group []byte, topic string) bool {
-	return (*t.forbidden.Load())[string(group)][topic]&readForbiddenBit != 0
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return t.forbidden[string(group)][topic]&readForbiddenBit != 0
 }
 
 // Count returns how many groups there are.
@@ -393,7 +393,7 @@ func (t *Table) Count() int {
 func (t *Table) Snapshot() ([]*Group, wire.DataVersion, map[string]map[string]int32) {
 	t.mu.RLock()
 	groups := slices.Collect(maps.Values(t.byName))
-	version, forbidden := t.version, *t.forbidden.Load()
+	version, forbidden := t.version, maps.Clone(t.forbidden)
 	t.mu.RUnlock()
 	slices.SortFunc(groups, func(a, b *Group) int { return strings.Compare(a.name, b.name) })
 	return groups, version, forbidden

@@ -173,7 +173,7 @@ func TestForbiddenTopics(t *testing.T) {
 		t.Errorf("%v allocations", n)
 	}
 	table.SetReadForbidden(account.None, "g", "t", false)
-	if table.ReadForbidden(group, "t") || len(*table.forbidden.Load()) != 0 {
+	if table.ReadForbidden(group, "t") || len(table.forbidden) != 0 || table.forbiddenPairs != 0 {
 		t.Error("still forbidden")
 	}
 }

@@ -3,8 +3,8 @@ package groups
 import (
 	"maps"
 	"reflect"
+	"slices"
 
-	"peregrine/internal/account"
 	"peregrine/wire"
 )
 
@@ -34,17 +34,11 @@ func (t *Table) Mirror(master *wire.SubscriptionGroupWrapper) {
 		return !kept
 	})
 	t.mu.Unlock()
-	if old := *t.forbidden.Load(); !maps.EqualFunc(old, master.ForbiddenTable, maps.Equal) {
-		all := map[string]map[string]int32{}
-		for group, topics := range master.ForbiddenTable {
-			all[group] = topics
-			t.memory.Add(account.None, forbiddenSize(group, topics))
+	for _, group := range slices.AppendSeq(slices.Collect(maps.Keys(t.forbidden)), maps.Keys(master.ForbiddenTable)) {
+		if topics := master.ForbiddenTable[group]; !maps.Equal(t.forbidden[group], topics) {
+			t.setForbidden(group, topics)
+			changed = true
 		}
-		for group, topics := range old {
-			t.memory.Add(account.None, -forbiddenSize(group, topics))
-		}
-		t.forbidden.Store(&all)
-		changed = true
 	}
 	if changed {
 		t.file.Touch()

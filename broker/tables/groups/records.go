@@ -98,9 +98,7 @@ func (t *Table) remove(name string, at message.PhyOffset) {
 		t.deletions = append(kept, deletion{crc32.ChecksumIEEE([]byte(name)), at})
 		t.mu.Unlock()
 		t.memory.Add(g.Owner(), -sizeOf(g.Config()))
-		if (*t.forbidden.Load())[name] != nil {
-			t.setForbidden(name, nil)
-		}
+		t.setForbidden(name, nil)
 	}
 	g.lifetime.End()
 	t.logger.Info("subscription group deleted", "group", name)
@@ -116,7 +114,7 @@ func (t *Table) applyForbidden(entries []statelog.Entry, _ message.PhyOffset) er
 			return statelog.Invalid(e, err)
 		}
 		topics := map[string]int32{}
-		maps.Copy(topics, (*t.forbidden.Load())[e.Key])
+		maps.Copy(topics, t.forbidden[e.Key])
 		topics[v.Topic] = v.Bits
 		if v.Bits == 0 {
 			delete(topics, v.Topic)
