@@ -2,6 +2,7 @@ package groups
 
 import (
 	"encoding/json"
+	"fmt"
 	"maps"
 
 	"peregrine/broker/state/statefile"
@@ -46,12 +47,15 @@ func originIn(extra statefile.Extra) *Origin {
 
 // encodeGroup returns a group as it is stored.
 func encodeGroup(config *wire.SubscriptionGroupConfig, extra statefile.Extra, owner account.ID, origin Origin) json.RawMessage {
-	members := statefile.Extra{}
-	maps.Copy(members, extra)
-	if origin != (Origin{}) {
-		members[originMember] = wire.EncodeBody(origin)
+	members := maps.Clone(extra)
+	delete(members, originMember)
+	value := owners.Encode(config, members, owner)
+	if origin == (Origin{}) {
+		return value
 	}
-	return owners.Encode(config, members, owner)
+	// Append the member as text. A request or the file can have thousands of groups, and with any
+	// extra member owners.Encode decodes each group into a map.
+	return fmt.Appendf(value[:len(value)-len("}")], ",%q:%s}", originMember, wire.EncodeBody(origin))
 }
 
 // originAfterUpdate returns the origin of a group that an administrator creates or changes.

@@ -2,7 +2,6 @@ package groups
 
 import (
 	"encoding/json"
-	"fmt"
 	"hash/crc32"
 	"maps"
 
@@ -21,11 +20,7 @@ type forbiddenValue struct {
 }
 
 func entryOf(config *wire.SubscriptionGroupConfig, owner account.ID, origin Origin) statelog.Entry {
-	// Append the member as text. A request can have thousands of groups, and encodeGroup would
-	// decode each group into a map.
-	value := owners.Encode(config, nil, owner)
-	value = fmt.Appendf(value[:len(value)-len("}")], ",%q:%s}", originMember, wire.EncodeBody(origin))
-	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: value}
+	return statelog.Entry{Table: statelog.Groups, Key: config.GroupName, Value: encodeGroup(config, nil, owner, origin)}
 }
 
 func (t *Table) applyGroups(entries []statelog.Entry, at message.PhyOffset) error {
