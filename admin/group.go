@@ -288,23 +288,19 @@ func (c *Client) PutGroup(ctx context.Context, b Server, config wire.Subscriptio
 	return err
 }
 
-// PopRetryTopics returns the retry topics of a group's POP subscriptions. It leaves out a topic
-// that could also belong to another group. For example, %RETRY%a_b_c may be for group a and topic
-// b_c, or for group a_b and topic c.
-func (c *Client) PopRetryTopics(ctx context.Context, brokers []Server, table GroupTable, group string) (list []string, err error) {
-	for _, b := range brokers {
-		all, err := c.TopicsOn(ctx, b, true)
-		if err != nil {
-			return nil, err
+// PopRetryTopics returns the retry topics of a group's POP subscriptions on some brokers. It leaves
+// out a topic that could also belong to another group. For example, %RETRY%a_b_c may be for group a
+// and topic b_c, or for group a_b and topic c.
+func PopRetryTopics(topics Inventory[wire.TopicConfig], brokers []Server, table GroupTable, group string) (list []string) {
+	for name := range topics {
+		if _, retry := wire.PopBaseTopic(group, name); retry == 0 || isClaimed(table, name, group) {
+			continue
 		}
-		for name := range all {
-			if _, retry := wire.PopBaseTopic(group, name); retry > 0 && !isClaimed(table, name, group) {
-				list = append(list, name)
-			}
+		if slices.ContainsFunc(topics.Holders(name), func(b Server) bool { return slices.Contains(brokers, b) }) {
+			list = append(list, name)
 		}
 	}
-	slices.Sort(list)
-	return slices.Compact(list), nil
+	return slices.Sorted(slices.Values(list))
 }
 
 // isClaimed reports whether a retry topic can belong to a group other than except.

@@ -114,9 +114,10 @@ func (p *apply) planGroups(ctx context.Context, brokers []admin.Server, wanted m
 			p.put("group", name, b, exists, difference(defineGroup(old), d), func() error { return p.PutGroup(ctx, b, next) })
 		}
 	}
+	readTopics := p.allTopicsOnce(ctx, brokers)
 	for _, name := range pruned(p, present, wanted) {
 		holders := present.Holders(name)
-		contents, remove, err := p.prepareGroupDeletion(ctx, holders, admin.GroupTable(present), name)
+		contents, remove, err := p.prepareGroupDeletion(ctx, holders, admin.GroupTable(present), readTopics, name)
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -204,7 +205,7 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	contents, remove, err := a.prepareGroupDeletion(ctx, brokers, table, group)
+	contents, remove, err := a.prepareGroupDeletion(ctx, brokers, table, a.allTopicsOnce(ctx, brokers), group)
 	if err == nil {
 		err = a.confirm("delete group %s with %s", group, contents)
 	}
@@ -214,15 +215,25 @@ func (a *app) deleteGroup(ctx context.Context, args []string) error {
 	return a.doneUnless(err, "deleted", "group", group, brokers)
 }
 
+// topicReader returns all topics of some brokers, including the internal topics.
+type topicReader func() (admin.Inventory[wire.TopicConfig], error)
+
+// allTopicsOnce asks the brokers only at the first call. "apply --prune" may delete thousands of
+// groups, and would otherwise fetch all topics for each group.
+func (a *app) allTopicsOnce(ctx context.Context, brokers []admin.Server) topicReader {
+	read := func(b admin.Server) (map[string]wire.TopicConfig, error) { return a.TopicsOn(ctx, b, true) }
+	return sync.OnceValues(func() (admin.Inventory[wire.TopicConfig], error) { return admin.ReadInventory(brokers, read) })
+}
+
 // prepareGroupDeletion makes the checks. It returns what would be destroyed, and the deletion.
 func (a *app) prepareGroupDeletion(
-	ctx context.Context, brokers []admin.Server, table admin.GroupTable, group string,
+	ctx context.Context, brokers []admin.Server, table admin.GroupTable, readTopics topicReader, group string,
 ) (contents string, remove func() error, _ error) {
-	owned, err := a.PopRetryTopics(ctx, brokers, table, group)
+	topics, err := readTopics()
 	if err != nil {
 		return "", nil, err
 	}
-	owned = append(owned, wire.RetryPrefix+group)
+	owned := append(admin.PopRetryTopics(topics, brokers, table, group), wire.RetryPrefix+group)
 	retries, retriesErr := a.DescribeContents(ctx, brokers, owned...)
 	queues, err := admin.Each(brokers, func(b admin.Server) ([]admin.Queue, error) { return a.QueuesOn(ctx, b, wire.DLQPrefix+group, 0) })
 	remove = func() error {
