@@ -41,7 +41,7 @@ type BrokerConfig struct {
 	ChannelExpiredTimeout          int64 `key:"channelExpiredTimeout" default:"120000" unit:"ms" range:"1000..86400000" doc:"time without a heartbeat before a client loses its groups and messages"`
 	SubscriptionExpiredTimeout     int64 `key:"subscriptionExpiredTimeout" default:"600000" unit:"ms" range:"1000..2592000000" pending:"consumer statistics" doc:"lifetime of unrenewed subscriptions"`
 	NotifyConsumerIdsChangedEnable bool  `key:"notifyConsumerIdsChangedEnable" default:"true" reload:"yes" doc:"notify a group when its membership changes"`
-	RealTimeNotifyConsumerChange   bool  `key:"realTimeNotifyConsumerChange" default:"true" reload:"yes" doc:"send membership notifications immediately instead of periodically"`
+	RealTimeNotifyConsumerChange   bool  `key:"realTimeNotifyConsumerChange" default:"true" reload:"yes" doc:"notify a group at once, or within 1 s if it has over 8 members, instead of periodically"`
 	RejectPullConsumerEnable       bool  `key:"rejectPullConsumerEnable" default:"false" reload:"yes" doc:"reject pull consumers"`
 	EnableRegisterProducer         bool  `key:"enableRegisterProducer" default:"true" doc:"track connected producers"`
 

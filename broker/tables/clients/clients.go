@@ -5,7 +5,7 @@
 // A member is a connection, not a client id, because instances on one host may share an id. A
 // group's settings and subscriptions follow the latest heartbeat of any member, but messages are
 // filtered by each member's own subscriptions; see filters.go. When a group's members or topics
-// change, every member is asked to rebalance.
+// change, every member is asked to rebalance; see Registry.push.
 //
 // All methods are safe for concurrent use. LookupGroup and the methods of ConsumerGroup read
 // only briefly locked state and may run on event loops. Lock order: Registry.change, then
@@ -27,6 +27,7 @@ import (
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/linked"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -73,7 +74,8 @@ type Registry struct {
 
 	change      sync.Mutex // guards the fields below and the member tables of groups
 	producers   map[string]map[ConnID]*Client
-	producerIDs map[string][]*Client // by client id, the most recent connection of each user
+	producerIDs map[string][]*Client // by client id, each connection once for each user, the most recent last
+	memberIDs   map[memberID][]*member
 	connections map[ConnID]*membership
 	pending     map[string]bool // groups to notify at the next scan
 	full        warning
@@ -109,10 +111,17 @@ type ConsumerGroup struct {
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
+	cohorts     []*cohort
 	fingerprint int32 // from V2 heartbeats; 0 if none was seen
 	// bytes is the memory of the group and its subscriptions. It counts for the member chargedTo.
 	bytes     int64
 	chargedTo ConnID
+
+	// The members get no further notification before quietUntil. isPushScheduled means that a timer
+	// will notify them then.
+	quietUntil      message.Millis
+	pause           message.Millis // the length of the pause that ends at quietUntil
+	isPushScheduled atomic.Bool
 
 	conflict, duplicateID warning
 }
@@ -131,6 +140,12 @@ type member struct {
 	outdated   uint64
 	joined     message.Millis // the time of the member's first heartbeat
 	broadcasts bool
+
+	cohort   *cohort // nil until the member sends subscriptions
+	inCohort linked.Element[*member]
+	// waiters are the members that wait outside the list of members because of this member.
+	waiters   linked.List[*member]
+	inWaiters linked.Element[*member]
 }
 
 // GroupSettings are the group-wide fields of the latest heartbeat.
@@ -150,7 +165,7 @@ func NewRegistry(o Options) *Registry {
 		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
 		memory:    o.Ledgers.Open(budget.Registrations),
 		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string][]*Client), connections: make(map[ConnID]*membership),
-		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup),
+		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup), memberIDs: make(map[memberID][]*member),
 	}
 	r.Configure(o.RealTime)
 	return r

@@ -3,7 +3,6 @@ package clients
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 
 	"peregrine/broker/filter"
@@ -65,60 +64,75 @@ func (g *ConsumerGroup) EachFilter(topic string, yield func(ConnID, *filter.Subs
 
 // declare stores the subscriptions of a member, and reports whether the list of members has
 // changed. The caller holds change.
-func (g *ConsumerGroup) declare(m *member, wanted []wire.SubscriptionData) (isReseated bool) {
+func (r *Registry) declare(g *ConsumerGroup, m *member, wanted []wire.SubscriptionData) (isReseated bool) {
 	interest := m.Interest
 	for i := range wanted {
 		interest.Version = max(interest.Version, wanted[i].SubVersion)
 	}
 	declared, retries := declaration(g.name, wanted)
 	isChanged := declared != m.declared || retries != m.retries
-	if isChanged {
-		interest.Subscriptions = g.compile(wanted, declared, retries)
-	}
 	m.declared = declared
 	m.retries = retries
+	if isChanged {
+		g.leaveCohort(m)
+		g.joinCohort(m)
+		if other := m.cohort.sample(); other != m {
+			interest.Subscriptions = other.Subscriptions
+		} else {
+			interest.Subscriptions = make(map[string]*filter.Subscription, len(wanted))
+			for _, data := range wanted {
+				interest.Subscriptions[data.Topic] = filter.NewSubscription(data)
+			}
+		}
+	}
 
 	g.mu.Lock()
 	m.Interest = interest
 	g.mu.Unlock()
-	return isChanged && cmp.Or(g.seat(m), g.seatWaiting())
-}
-
-// compile returns the subscriptions of a member with the same declaration, or else new ones.
-func (g *ConsumerGroup) compile(wanted []wire.SubscriptionData, declared string, retries bool) map[string]*filter.Subscription {
-	for _, other := range g.members {
-		if other.declared == declared && other.retries == retries {
-			return other.Subscriptions
-		}
-	}
-	byTopic := make(map[string]*filter.Subscription, len(wanted))
-	for _, data := range wanted {
-		byTopic[data.Topic] = filter.NewSubscription(data)
-	}
-	return byTopic
+	return isChanged && cmp.Or(r.seat(g, m), r.seatWaiters(g, m))
 }
 
 // seat decides whether m is in the list of members. A gRPC member takes no queues, and a
 // broadcasting member has its own offsets, so those are always listed. The caller holds change.
-func (g *ConsumerGroup) seat(m *member) (changed bool) {
+func (r *Registry) seat(g *ConsumerGroup, m *member) (changed bool) {
+	m.inWaiters.Remove()
 	var rejection *wire.Error
-	for _, other := range g.members {
-		if other == m || other.Rejection != nil || other.broadcasts || m.broadcasts || m.SDK != "" {
-			continue
-		}
-		if other.ID == m.ID && other.declared == m.declared {
-			rejection = nil // a listed client has opened another connection
-			break
-		}
-		if rejection == nil && other.ID != m.ID && other.declared != m.declared {
-			rejection = m.rejectionBeside(other)
-		}
+	// A listed client that opens another connection stays listed.
+	isListedCopy := func(other *member) bool { return other != m && other.takesQueues() && other.declared == m.declared }
+	if !m.broadcasts && m.SDK == "" && !slices.ContainsFunc(r.memberIDs[memberID{g, m.ID}], isListedCopy) {
+		rejection = g.findRejection(m)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	changed = (m.Rejection == nil) != (rejection == nil)
 	m.Rejection = rejection
 	return changed
+}
+
+func (m *member) takesQueues() bool { return m.Rejection == nil && !m.broadcasts }
+
+// findRejection returns an error if m must wait for a listed member, and adds m to the waiters of
+// that member. The caller holds change.
+func (g *ConsumerGroup) findRejection(m *member) *wire.Error {
+	for _, c := range g.cohorts {
+		for e := c.members.Front(); e != nil && e.Value.declared != m.declared; e = e.Next() {
+			if !e.Value.takesQueues() || e.Value.ID == m.ID {
+				continue
+			}
+			rejection := m.rejectionBeside(e.Value)
+			if rejection == nil {
+				break // the rest of the cohort has the same filters
+			}
+			m.inWaiters.Value = m
+			e.Value.waiters.PushBack(&m.inWaiters)
+			// Spread the waiters over the cohort. If they all waited for its first member, each
+			// member that leaves could pass all of them on to the next member.
+			e.Remove()
+			c.members.PushBack(e)
+			return rejection
+		}
+	}
+	return nil
 }
 
 // rejectionBeside returns an error if m would pass over messages that other selects.
@@ -133,13 +147,15 @@ func (m *member) rejectionBeside(other *member) *wire.Error {
 	return nil
 }
 
-// seatWaiting lists the waiting members for which that has become safe. It goes by their ids, so
-// that all brokers choose the same members. The caller holds change.
-func (g *ConsumerGroup) seatWaiting() (changed bool) {
-	waiting := slices.DeleteFunc(slices.Collect(maps.Values(g.members)), func(m *member) bool { return m.Rejection == nil })
+// seatWaiters lists the waiting members for which that has become safe, after cause has left or has
+// changed its subscriptions. It goes by their ids, so that all brokers choose the same members. The
+// caller holds change.
+func (r *Registry) seatWaiters(g *ConsumerGroup, cause *member) (changed bool) {
+	affected := append(cause.waiters.Values(), r.memberIDs[memberID{g, cause.ID}]...)
+	waiting := slices.DeleteFunc(affected, func(m *member) bool { return m.Rejection == nil })
 	slices.SortFunc(waiting, func(a, b *member) int { return cmp.Compare(a.ID, b.ID) })
 	for _, m := range waiting {
-		changed = g.seat(m) || changed
+		changed = r.seat(g, m) || changed
 	}
 	return changed
 }

@@ -36,24 +36,12 @@ func (c *Client) claim() claim { return claim{id: c.ID, user: c.Access.Username(
 // leaveForwarded removes the other, forwarded registrations of the consumer on conn. It no longer
 // talks to a node that has left the routes. The caller holds change.
 func (r *Registry) leaveForwarded(conn ConnID, group string) {
-	members := r.find(group).members
-	for other, m := range members {
-		if other != conn && m.Forwarded && m.claim() == members[conn].claim() {
-			r.leave(other, r.connections[other], group)
-			r.forget(other, r.connections[other])
-		}
-	}
-}
-
-// keepReachable lets FindProducer find another connection of a client, after that of gone has left
-// the group. The caller holds change.
-func (r *Registry) keepReachable(gone *Client, group string) {
-	if !gone.Forwarded || slices.ContainsFunc(r.producerIDs[gone.ID], gone.isSameClient) {
-		return
-	}
-	for _, c := range r.producers[group] {
-		if gone.isSameClient(c) {
-			r.indexProducer(c)
+	g := r.find(group)
+	leaving := g.members[conn]
+	for _, m := range slices.Clone(r.memberIDs[memberID{g, leaving.ID}]) {
+		if m != leaving && m.Forwarded && m.isSameClient(&leaving.Client) {
+			r.leave(m.Conn, r.connections[m.Conn], group)
+			r.forget(m.Conn, r.connections[m.Conn])
 		}
 	}
 }

@@ -109,8 +109,10 @@ func (r *Registry) join(b *Heartbeat, data *wire.ConsumerData) (g *ConsumerGroup
 		r.charge(known.Conn, -memberSize(g.name, &known.Client))
 	}
 	r.charge(b.Client.Conn, memberSize(g.name, &b.Client))
-	if known.ID != b.Client.ID {
+	if key := (memberID{g, b.Client.ID}); isNew || known.ID != key.id {
+		r.unindexMember(g, known)
 		r.warnOnDuplicateID(g, &b.Client)
+		r.memberIDs[key] = append(r.memberIDs[key], known)
 	}
 	known.Client = b.Client
 	known.broadcasts = CanonicalModel(data.MessageModel) == wire.ModelBroadcasting
@@ -190,7 +192,7 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	wanted := data.SubscriptionDataSet[:min(len(data.SubscriptionDataSet), TopicsPerGroupMax)]
 	m := g.members[from.Conn]
 	before := m.Subscriptions
-	isReseated := g.declare(m, wanted)
+	isReseated := r.declare(g, m, wanted)
 	r.warnOnConflict(g, from)
 
 	old := g.Subscriptions()
@@ -224,9 +226,8 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 func (r *Registry) warnOnConflict(g *ConsumerGroup, from *Client) {
 	m := g.members[from.Conn]
 	var mixed *member
-	for _, other := range g.members {
-		switch {
-		case other.declared == "":
+	for _, c := range g.cohorts {
+		switch other := c.sample(); {
 		case other.declared != m.declared:
 			g.isDivided.Store(true)
 			if suppressed, write := g.conflict.due(from.LastSeen); write {
@@ -252,9 +253,8 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, from *Client) {
 // warnOnDuplicateID logs a warning if another member has the client's id. Both then take the same
 // queues, and consume each of their messages twice.
 func (r *Registry) warnOnDuplicateID(g *ConsumerGroup, c *Client) {
-	for conn, other := range g.members {
-		isDuplicate := conn != c.Conn && other.ID == c.ID
-		if !isDuplicate || c.Forwarded || other.Forwarded {
+	for _, other := range r.memberIDs[memberID{g, c.ID}] {
+		if c.Forwarded || other.Forwarded {
 			continue
 		}
 		if suppressed, write := g.duplicateID.due(c.LastSeen); write {
@@ -311,10 +311,9 @@ func (r *Registry) Conflicting() []Conflict {
 			continue
 		}
 		declarations := map[string]bool{}
-		for _, m := range g.members {
-			declarations[m.declared] = true
+		for _, c := range g.cohorts {
+			declarations[c.sample().declared] = true
 		}
-		delete(declarations, "")
 		if len(declarations) > 1 {
 			list = append(list, Conflict{name, len(declarations)})
 		}

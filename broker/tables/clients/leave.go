@@ -3,6 +3,7 @@ package clients
 import (
 	"maps"
 	"slices"
+	"time"
 
 	"peregrine/broker/tables/acl"
 	"peregrine/internal/message"
@@ -114,11 +115,15 @@ func (r *Registry) RemoveRevoked() {
 func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain bool) {
 	delete(m.consumers, group)
 	g := r.find(group)
-	r.charge(conn, -memberSize(group, &g.members[conn].Client)-g.members[conn].bytes)
+	gone := g.members[conn]
+	r.charge(conn, -memberSize(group, &gone.Client)-gone.bytes)
 	g.mu.Lock()
 	delete(g.members, conn)
 	g.mu.Unlock()
-	g.seatWaiting()
+	g.leaveCohort(gone)
+	gone.inWaiters.Remove()
+	r.unindexMember(g, gone)
+	r.seatWaiters(g, gone)
 	for other := range g.members {
 		if g.chargedTo == conn {
 			r.chargeGroup(g, other)
@@ -135,10 +140,8 @@ func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain
 
 func (r *Registry) leaveProducers(conn ConnID, m *membership, group string) {
 	delete(m.producers, group)
-	gone := r.producers[group][conn]
-	r.releaseProducer(group, gone)
+	r.releaseProducer(group, r.producers[group][conn])
 	delete(r.producers[group], conn)
-	r.keepReachable(gone, group)
 	if len(r.producers[group]) == 0 {
 		delete(r.producers, group)
 	}
@@ -188,10 +191,15 @@ func (r *Registry) notifyGroups(changed []string) {
 
 // push notifies all members of a group, including the one that caused the change. A member that
 // cannot be reached relies on its own rebalance timer.
+//
+// Each notified member asks for the list of members. If thousands of members join together, a
+// notification for each change would cost quadratic time. So after a notification, a large group
+// gets the next notification only after a pause, and that notification covers all changes in
+// between.
 func (r *Registry) push(group string) {
 	r.change.Lock()
 	g := r.find(group)
-	if g == nil || g.Broadcasting() || !r.notify(group) {
+	if g == nil || g.Broadcasting() || !r.notify(group) || r.postponePush(g) {
 		r.change.Unlock()
 		return
 	}
@@ -203,4 +211,25 @@ func (r *Registry) push(group string) {
 	for _, p := range peers {
 		p.ConsumersChanged(group)
 	}
+}
+
+// postponePush reports whether g is in its pause between two notifications, and then makes sure
+// that a push follows the pause. Otherwise it begins the next pause. The caller holds change.
+func (r *Registry) postponePush(g *ConsumerGroup) bool {
+	switch now := message.SteadyNow(); {
+	case g.isPushScheduled.Load():
+	case now < g.quietUntil:
+		g.isPushScheduled.Store(true)
+		time.AfterFunc(time.Duration(g.quietUntil-now)*time.Millisecond, func() {
+			g.isPushScheduled.Store(false)
+			r.push(g.name)
+		})
+	case len(g.members) > promptMembersMax:
+		if now-g.quietUntil > g.pause {
+			g.pause = 0
+		}
+		g.pause = min(max(2*g.pause, message.Millis(len(g.members))*pausePerMember), pauseMax)
+		g.quietUntil = now + g.pause
+	}
+	return g.isPushScheduled.Load()
 }

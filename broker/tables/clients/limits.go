@@ -24,4 +24,9 @@ const (
 	ClientIDBytesMax = 1024
 	// warnEvery is the time between two warnings about the same group.
 	warnEvery message.Millis = 60_000
+	// A group with more than promptMembersMax members has a pause between two notifications. The
+	// pause begins at pausePerMember for each member, and doubles up to pauseMax while the changes
+	// go on. A change after a quiet time is announced at once.
+	promptMembersMax                        = 8
+	pausePerMember, pauseMax message.Millis = 1, 1000
 )

@@ -150,14 +150,10 @@ func (r *Registry) chargeGroup(g *ConsumerGroup, conn ConnID) {
 func (r *Registry) chargeMember(g *ConsumerGroup, m *member) {
 	r.charge(m.Conn, -m.bytes)
 	m.bytes = 0
-	if !g.IsDivided() {
+	if !g.IsDivided() || m.cohort == nil || (m.cohort.payer != nil && m.cohort.payer.bytes > 0) {
 		return
 	}
-	for _, other := range g.members {
-		if other.bytes > 0 && other.declared == m.declared {
-			return
-		}
-	}
+	m.cohort.payer = m
 	for _, s := range m.Subscriptions {
 		m.bytes += subscriptionSize(&s.SubscriptionData)
 	}

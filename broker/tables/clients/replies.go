@@ -26,12 +26,13 @@ func (r *Registry) FindProducer(replyTo string) (Client, bool) {
 	id, user, namesUser := strings.Cut(replyTo, userSeparator)
 	r.change.Lock()
 	defer r.change.Unlock()
-	byUser := r.producerIDs[id]
-	for _, c := range byUser {
+	claimants := r.producerIDs[id]
+	hasOneUser := !slices.ContainsFunc(claimants, func(c *Client) bool { return !c.isSameClient(claimants[0]) })
+	for _, c := range slices.Backward(claimants) {
 		// If only one user claims the id, the client matches when the address names no user. It
 		// also matches when this broker has no access control, although another broker of the
 		// cluster may have added a user to the address.
-		needsNoUser := len(byUser) == 1 && (!namesUser || c.Access == nil)
+		needsNoUser := hasOneUser && (!namesUser || c.Access == nil)
 		if needsNoUser || (namesUser && c.Access.Username() == user) {
 			return *c, true
 		}
@@ -39,10 +40,12 @@ func (r *Registry) FindProducer(replyTo string) (Client, bool) {
 	return Client{}, false
 }
 
-// indexProducer makes c the connection that gets the replies for its id and user. The caller holds
+// indexProducer makes c the connection that gets the replies for its id and user. The client's
+// other connections stay in the index, and get the replies once c has left. The caller holds
 // change.
 func (r *Registry) indexProducer(c *Client) {
-	r.producerIDs[c.ID] = append(slices.DeleteFunc(r.producerIDs[c.ID], c.isSameClient), c)
+	isReplaced := func(other *Client) bool { return other.Conn == c.Conn && c.isSameClient(other) }
+	r.producerIDs[c.ID] = append(slices.DeleteFunc(r.producerIDs[c.ID], isReplaced), c)
 }
 
 // unindexProducer ends the replies to the id of c on its connection. The caller holds change.
