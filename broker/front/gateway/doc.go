@@ -43,6 +43,9 @@
 // A client registers once per connection, by a heartbeat or by its Telemetry settings. The gateway
 // keeps that registration, and repeats it on each new link and for each new broker of this process.
 //
+// At most openingMax links to one master are opening at a time. If thousands of clients arrive
+// together, their heartbeats wait for as long as the master goes on accepting links.
+//
 // # A planned handover
 //
 // Suppose that a client of slave B sends 1, 2 and 3 without waiting, while master A makes way for

@@ -38,6 +38,10 @@ const (
 	// A request to a master that has gone silent thus fails within probeInterval plus peerTimeout,
 	// which is below the 3 s that clients allow.
 	peerTimeout = 2 * time.Second
+	// openingMax is how many links to one master may be opening at a time. The other links wait
+	// for their turn. Thousands of dials at once would overflow the master's listen backlog, or
+	// time out together and be repeated.
+	openingMax = 100
 	// A link that has failed is opened again after redialMin, doubling up to redialMax.
 	redialMin, redialMax = 10 * time.Millisecond, time.Second
 	// silenceMax closes a link without input. Each end pings at each of netio's sweeps, every 10 s.

@@ -26,6 +26,8 @@ type link struct {
 	keepalive keepalive
 	phase     phase
 	since     time.Time // of the dial, or of the wait for the last responses
+	// endOpening ends the goroutine that opens the link, which lets another link have its turn.
+	endOpening context.CancelFunc
 
 	wasOpen   bool
 	isRead    bool // frameRead has arrived
@@ -88,17 +90,36 @@ func dial(u *upstream, addr string) *link {
 	body.User = u.user
 	body.Producers = (*wire.ProducerRules)(g.o.Config.ProducerRules)
 	g.counters.links.Add(1)
-	g.tasks.Go(func(ctx context.Context) {
-		if err := k.connect(ctx, body); err != nil {
-			g.o.Logger.Debug("cannot connect to a master", "addr", addr, "err", err)
-			c.loop.post(k.lost)
-		}
-	})
-	c.reviewLater()
+	var opening context.Context
+	opening, k.endOpening = context.WithCancel(g.tasks.Context())
+	g.tasks.Go(func(context.Context) { k.open(opening, body) })
 	return k
 }
 
-// connect runs on a goroutine.
+// open runs on a goroutine. It waits for the link's turn, and gives the link up unless the master
+// accepts it within peerTimeout from then.
+func (k *link) open(ctx context.Context, body wire.ForwardConnectionBody) {
+	l, turns := k.client.loop, k.upstream.master.opening
+	select {
+	case turns <- struct{}{}:
+		defer func() { <-turns }()
+	case <-ctx.Done():
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
+	defer cancel()
+	if err := k.connect(ctx, body); err != nil {
+		l.gateway.o.Logger.Debug("cannot connect to a master", "addr", k.addr, "err", err)
+	} else {
+		<-ctx.Done()
+	}
+	l.post(func() {
+		if k.phase == phaseOpening {
+			k.lost()
+		}
+	})
+}
+
 func (k *link) connect(ctx context.Context, body wire.ForwardConnectionBody) (err error) {
 	l := k.client.loop
 	security := l.gateway.o.Security.ForNodes()
@@ -119,8 +140,6 @@ func (k *link) connect(ctx context.Context, body wire.ForwardConnectionBody) (er
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
-	defer cancel()
 	return l.net.Connect(ctx, d)
 }
 
@@ -211,12 +230,16 @@ func (k *link) receiveWelcome(frame []byte) {
 	}
 	k.phase = phaseOpen
 	k.wasOpen = true
+	k.endOpening()
+	k.upstream.master.welcomed.Store(int64(c.loop.net.Clock()))
 	k.pending = map[int32]pendingRequest{}
 	k.legs = map[uint32]*leg{}
 	k.keepalive.start(k.net)
 	// The registration precedes the held requests, so that the master knows the client by then.
-	for _, registration := range c.registration.current() {
-		k.writeCommand(registration)
+	if !k.upstream.holdsRegistration() {
+		for _, registration := range c.registration.current() {
+			k.writeCommand(registration)
+		}
 	}
 	c.openTelemetry(k.upstream)
 	c.reviewSoon()
@@ -336,13 +359,12 @@ func (k *link) review() bool {
 		k.throttled = false
 		k.write(frameThrottle, 0, flag(false))
 	}
-	isTimed := k.phase == phaseOpening || k.phase == phaseEnding
 	isIdle := len(k.pending)+len(k.legs) == 0 && !k.probing
 	isFinished := k.isRead && (c.closed || isIdle)
-	if isFinished || (isTimed && time.Since(k.since) > peerTimeout) {
+	if isFinished || (k.phase == phaseEnding && time.Since(k.since) > peerTimeout) {
 		k.lost()
 	}
-	if isTimed || k.throttled {
+	if k.phase == phaseEnding || k.throttled {
 		c.reviewLater()
 	}
 	if k.phase == phaseLost {
@@ -369,6 +391,7 @@ func (k *link) lost() {
 		k.upstream.master.suspect.Notify()
 	}
 	k.phase = phaseLost
+	k.endOpening()
 	k.client.loop.gateway.counters.links.Add(-1)
 	k.client.reviewSoon()
 }

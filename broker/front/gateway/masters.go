@@ -31,6 +31,9 @@ type master struct {
 	status  atomic.Pointer[status]
 	isNode  atomic.Bool // the last probe found a verified node there
 	suspect loop.Signal // a link has been dismissed or has failed
+
+	opening  chan struct{} // a semaphore of size openingMax
+	welcomed atomic.Int64  // when the master last accepted a link, on netio's clock
 }
 
 // status is immutable.
@@ -52,7 +55,7 @@ func (t *masterTable) acquire(name string) *master {
 	defer t.mu.Unlock()
 	m := t.byName[name]
 	if m == nil {
-		m = &master{gateway: t.gateway, name: name, suspect: loop.NewSignal()}
+		m = &master{gateway: t.gateway, name: name, suspect: loop.NewSignal(), opening: make(chan struct{}, openingMax)}
 		m.status.Store(&status{failure: failNoMaster, hopeUntil: time.Now().Add(holdMax)})
 		t.byName[name] = m
 		if !t.gateway.state.Load().stopping {

@@ -25,7 +25,9 @@ var (
 		"[OVERLOAD]system busy, start flow control for a while (too many or too large requests wait for the master)"}
 	failBroken = &failure{wire.ResponseSystemError, h2.Unavailable,
 		"the connection to the master was lost, and the request may have taken effect; try again"}
-	failNoMaster  = unavailable("no master is in reach; try again")
+	failNoMaster = unavailable("no master is in reach; try again")
+	failNoLink   = unavailable("the master has not accepted a connection for this client in time; try again, " +
+		"or check the master's load and its peregrine.maxConnections")
 	failNoRoute   = unavailable("the broker for this request is not known yet; check namesrvAddr, and that all brokers respond")
 	failReopening = unavailable("the broker is changing its role; try again")
 	failLeaving   = unavailable("the broker is shutting down")

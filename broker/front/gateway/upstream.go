@@ -1,10 +1,13 @@
 package gateway
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
+	"peregrine/broker/front/grpc"
 	"peregrine/internal/loop"
+	"peregrine/wire"
 )
 
 // upstream is the way from one client to the master of one broker name. It exists only while that
@@ -87,6 +90,13 @@ func (u *upstream) isHopeless(st *status) bool {
 
 // isHolding may be called on nil.
 func (u *upstream) isHolding() bool { return u != nil && !u.held.isEmpty() }
+
+// holdsRegistration reports whether the first held request is the client's whole registration. A
+// new link then need not repeat the registration, which would make the master do the work twice.
+func (u *upstream) holdsRegistration() bool {
+	kept := u.conn.registration.frames
+	return len(kept) == 1 && u.isHolding() && bytes.HasSuffix(u.held.requests[0].frame, u.conn.loop.stored.again(kept[0]).Body)
+}
 
 // canForward reports whether a new request can be written to the link.
 //
@@ -182,7 +192,8 @@ func (u *upstream) flush() {
 }
 
 // giveUp ends the wait of the held requests, by failing them or by passing them to the broker of
-// this process. cause is why the master is out of reach, or nil if it seems to serve.
+// this process. cause is why the master is out of reach, or nil if it seems to serve. Requests
+// about members wait on while the master is working through the links of other clients.
 func (u *upstream) giveUp(cause *failure) {
 	c := u.conn
 	// If this node is a replica of the same broker name, its own broker gets the requests. A slave
@@ -193,16 +204,36 @@ func (u *upstream) giveUp(cause *failure) {
 	if u.link.isOpen() {
 		cause = failBusy
 	} else if cause == nil {
-		cause = failNoMaster
+		cause = failNoLink
 	}
+	isProgressing := c.loop.net.Clock()-time.Duration(u.master.welcomed.Load()) < holdMax
+	var kept []request
 	for u.isHolding() {
+		r := c.next(&u.held)
+		// While the master serves, only the master knows the members of a group. And a client
+		// repeats a failed heartbeat only after 30 s, so a late heartbeat is better.
+		needsMaster := cause == failNoLink && c.concernsMembers(r)
+		if needsMaster && isProgressing {
+			c.held.Add(int64(r.bytes))
+			kept = append(kept, r)
+			continue
+		}
 		c.loop.gateway.counters.unserved.Add(1)
-		if r := c.next(&u.held); fallsBack {
+		if fallsBack && !needsMaster {
 			c.serveHeld(r)
 		} else {
 			c.fail(r, cause)
 		}
 	}
+	u.held = queue{requests: kept, until: time.Now().Add(holdMax)}
+}
+
+// concernsMembers reports whether a request of an upstream changes or lists the members of a group.
+func (c *conn) concernsMembers(r request) bool {
+	if r.leg != nil {
+		return r.leg.call.kind == grpc.KindSession || r.leg.call.kind == grpc.KindTelemetry
+	}
+	return c.loop.stored.again(r.frame).Row().Has(wire.AnyBroker)
 }
 
 // serveHeld passes a request of an upstream to the broker of this process.

@@ -27,6 +27,7 @@ import (
 	"peregrine/broker/front/gateway"
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/budget"
+	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/wire"
@@ -230,7 +231,7 @@ func TestForwardedMessagesReturnIfTheyDoNotReachTheConsumer(t *testing.T) {
 
 // fakeBroker answers requests with reply, and closes the connection if that is nil.
 func fakeBroker(t *testing.T, reply func(wire.RequestCode) *wire.Reply) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := sysio.Listen(testutil.NetworkOf(t), "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
