@@ -207,3 +207,16 @@ func TestClientWhoseWindowOpensEveryTwoSecondsHasNotStalled(t *testing.T) {
 		testutil.Equal(t, "closed after stallTimeout", c.Closed(), true)
 	})
 }
+
+// A node that forwards leaves a response unread while it has no memory for that response.
+func TestThrottledPeerIsNotClosedAsStalled(t *testing.T) {
+	withBudget(t, func(t *testing.T, b *budgetOf64MiB) {
+		b.fill(40 * mib)
+		c := b.open(0, paceSlow)
+		c.HoldOutput(mib)
+		c.Throttle(true)
+		time.Sleep(2 * stallTimeout)
+		b.poll()
+		testutil.Equal(t, "closed", c.Closed(), false)
+	})
+}

@@ -54,6 +54,9 @@ type Conn struct {
 	InFlight int
 	// Sweeper, if set, replaces Limits.IdleTimeout for this connection.
 	Sweeper Sweeper
+	// Gathering, if set, is called when a read has brought only the start of a frame of size bytes.
+	// It may call StopReading, which leaves the rest of the frame in the socket.
+	Gathering func(size int)
 
 	loop   *Loop
 	gc     socket

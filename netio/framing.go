@@ -127,6 +127,9 @@ func (l *Loop) resume(c *Conn, data []byte) []byte {
 func (l *Loop) startGather(c *Conn, want int, part []byte) {
 	c.gatherWant = want
 	c.gatherSince = l.srv.clock.Load()
+	if c.Gathering != nil {
+		c.Gathering(want)
+	}
 	l.gather(c, part)
 }
 
@@ -139,6 +142,9 @@ func (l *Loop) gather(c *Conn, part []byte) bool {
 	}
 	if c.gather == nil || cap(c.gather.B) < have+len(part) {
 		size := min(c.gatherWant, max(gatherGrowth*(have+len(part)), buffer.Capacity(0)))
+		if have == 0 && c.pause.stopped {
+			size = len(part) // the rest may stay in the socket for long
+		}
 		if c.inbound.set(int64(buffer.Capacity(size))); c.Closed() {
 			return false
 		}

@@ -404,6 +404,10 @@ func (l *Loop) readForTurn(c *Conn, now int64) (read int, ended int64) {
 		began := now
 		before := t.output
 		t.isBehind = false
+		if c.Gathering != nil && l.srv.congested() {
+			// If the handler stops reading, the end of this read stays in memory for that long.
+			t.readBytes = min(t.readBytes, sparseBytes)
+		}
 		n := l.readSocket(c, t.readBytes)
 		if n > 0 {
 			t.written = int(t.output - before)

@@ -22,6 +22,7 @@ const (
 	SlowedByFlush    SlowedBy = "flush"    // the disk is behind
 	SlowedByDispatch SlowedBy = "dispatch" // the queues are behind the log
 	SlowedByReplica  SlowedBy = "replica"  // a slave is behind
+	SlowedByMemory   SlowedBy = "memory"   // it brings forwarded responses, for which there is no room
 )
 
 // slowedKey names a client that has been slowed: its user, or else its address.

@@ -73,7 +73,9 @@ func (l *Loop) armWatch() {
 	l.watchTimer.Reset(due)
 }
 
-// hasStalled reports whether c has stopped reading while others wait for the budget that it holds.
+// hasStalled reports whether c holds a part of the budget and has stopped reading. It also samples
+// the progress, so it must be called while the budget is not congested too. With an old sample, a
+// client that reads would seem to have stalled as soon as a congestion begins.
 func (c *Conn) hasStalled() bool {
 	// Count progress in the socket's send queue too. gnet's buffer shrinks only in steps of
 	// megabytes, so by that alone a client that reads slowly would seem to have stalled.
@@ -81,7 +83,9 @@ func (c *Conn) hasStalled() bool {
 		c.outbound.advance(max(c.socketQueued-queued, 0))
 		c.socketQueued = queued
 	}
-	return c.phase < phaseAbandoned && sinceStart()-c.outbound.Progressed.Load() > int64(stallTimeout)
+	// A throttled peer may be waiting for memory of its own. It closes its stalled clients itself.
+	mustRead := c.pending+c.queued > progressBytes && !c.throttled
+	return mustRead && c.phase < phaseAbandoned && sinceStart()-c.outbound.Progressed.Load() > int64(stallTimeout)
 }
 
 // checkWatched sends MailDrained for parked connections that have caught up, closes lingering ones
@@ -103,7 +107,7 @@ func (l *Loop) checkWatched() {
 			c.closeWrite()
 		case c.lingers() && (c.pending == 0 || now >= c.lingerUntil):
 			c.Abandon(c.reason)
-		case c.pending+c.queued > progressBytes && c.congested() && c.hasStalled():
+		case c.pending+c.queued > 0 && c.hasStalled() && c.congested():
 			c.Abandon(ErrOutboundBudget)
 		case c.parked && !c.Closed() && c.hasDrained():
 			l.unpark(c)

@@ -41,7 +41,8 @@ type conn struct {
 
 	// For requests that are not simply served here.
 	upstreams []*upstream
-	unrouted  queue // waiting for the broker of this process, or for a name server
+	unread    []*link // the links that wait for room in the client's output
+	unrouted  queue   // waiting for the broker of this process, or for a name server
 	// routing is when the request that reviewUnrouted is now passing on first arrived, or zero. If
 	// that request is held again, hold counts the time that it has already waited.
 	routing time.Time
@@ -187,6 +188,7 @@ func (c *conn) endPolls() {
 }
 
 func (c *conn) drained() {
+	c.resumeLinks()
 	if c.transport != nil {
 		c.transport.Drained()
 	} else {
@@ -203,6 +205,7 @@ func (c *conn) onClose() {
 	g := c.loop.gateway
 	c.closed = true
 	c.registration.clear()
+	c.resumeLinks()
 	// The review still forwards the one-way requests that are held, and then ends the client's
 	// links.
 	c.reviewSoon()

@@ -46,6 +46,13 @@
 // At most openingMax links to one master are opening at a time. If thousands of clients arrive
 // together, their heartbeats wait for as long as the master goes on accepting links.
 //
+// # Slow clients
+//
+// A node cannot know how large a response will be, or when a long poll will end. So it decides when
+// the first bytes of a response have arrived on the link. If the budget for unsent responses has no
+// room, by the same rules as for the clients of a master, the node leaves the rest in the socket.
+// It also sends frameThrottle, so that the master holds back the client's other pulls and pops.
+//
 // # A planned handover
 //
 // Suppose that a client of slave B sends 1, 2 and 3 without waiting, while master A makes way for

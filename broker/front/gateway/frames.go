@@ -159,7 +159,8 @@ func (k *keepalive) hear() { k.heard = k.net.Loop().Clock() }
 
 // Sweep implements netio.Sweeper.
 func (k *keepalive) Sweep() {
-	if k.net.Loop().Clock()-k.heard > silenceMax {
+	// Input that this end has left unread is no silence of the other end.
+	if k.net.Loop().Clock()-k.heard > silenceMax && k.net.Unread() == 0 {
 		k.net.Abandon(netio.ErrKeepalive)
 	}
 	writeFrame(k.net, framePing, 0, nil)

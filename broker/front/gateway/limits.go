@@ -85,6 +85,9 @@ const (
 	// linkUnsentMax bounds the bytes of requests that wait in a link because the master has not
 	// read them. A quarter of the outbound budget applies instead if that is less.
 	linkUnsentMax = 32 << 20
+	// smallFramesBytes is the room that a link waits for if its next frame is smaller. It must
+	// exceed the 16 KiB that netio.Conn.Fits always admits.
+	smallFramesBytes = 32 << 10
 	// payloadMax fits into a frame of a link, and responseBytesMax into several.
 	payloadMax       = wire.MaxFrameSize - 4 - frameHeaderBytes
 	responseBytesMax = 4 * payloadMax

@@ -34,6 +34,11 @@ type link struct {
 	throttled bool
 	probing   bool // the client has yet to answer the ping for a frameProbe
 
+	// expected is the size of the frame that has begun to arrive, or 0. The client's output has
+	// reserved that size, unless the link awaitsRoom; see expect.
+	expected   int
+	awaitsRoom bool
+
 	pending  map[int32]pendingRequest // the Remoting requests without a response, by opaque
 	legs     map[uint32]*leg
 	lastCall uint32 // the id of the latest leg
@@ -145,6 +150,7 @@ func (k *link) connect(ctx context.Context, body wire.ForwardConnectionBody) (er
 
 func (k *link) connected(nc *netio.Conn) {
 	k.net = nc
+	nc.Gathering = k.expect
 	// Lift netio's output limit for the link. isCongested limits its output instead.
 	nc.Exempt(math.MaxInt32)
 	// A review may have given the link up while the dial was running.
@@ -195,6 +201,7 @@ func (k *link) forward(cmd *wire.Command, frame []byte) {
 //
 // hot: 0 allocs.
 func (k *link) receive(frame []byte) {
+	k.release()
 	if k.phase == phaseOpening {
 		k.receiveWelcome(frame)
 		return
@@ -205,17 +212,59 @@ func (k *link) receive(frame []byte) {
 	} else {
 		k.receiveCommand(frame)
 	}
+	k.client.net.NoteResponse(len(frame))
+	k.expect(0)
+	if k.phase == phaseEnding {
+		k.client.reviewSoon()
+	}
+}
 
-	// If the client reads too slowly, ask the master to hold back its responses. The loop cannot
-	// just stop reading from the link, so the responses would pile up in the client's output.
+// expect decides whether the link is read further. size is that of the frame that has begun to
+// arrive, or 0 between two frames. See "Slow clients" in the package comment.
+//
+// hot: 0 allocs while there is room.
+func (k *link) expect(size int) {
 	c := k.client
-	if !k.throttled && c.net.Unsent() > c.loop.net.Limits().OutboundSoftBytes {
+	k.expected = size
+	if c.net.AddsToCongestion() {
+		// Small frames add up too, so they also wait until the client has read its earlier output.
+		size = max(size, smallFramesBytes)
+	}
+	switch {
+	case k.awaitsRoom || c.net.Closed():
+	case c.net.Fits(size):
+		c.net.Reserve(k.expected, true)
+	default:
+		k.awaitsRoom = true
+		k.net.StopReading(netio.SlowedByMemory)
+		c.unread = append(c.unread, k)
+	}
+	if !k.throttled && (k.awaitsRoom || c.net.Unsent() > c.loop.net.Limits().OutboundSoftBytes) {
 		k.throttled = true
 		k.write(frameThrottle, 0, flag(true))
 		c.reviewLater()
 	}
-	if k.phase == phaseEnding {
-		c.reviewSoon()
+}
+
+// release ends the reservation for the expected frame. A client that closes ends all of its
+// reservations itself.
+//
+// hot: 0 allocs.
+func (k *link) release() {
+	if !k.awaitsRoom && !k.client.net.Closed() {
+		k.client.net.Release(k.expected, true)
+	}
+	k.expected = 0
+}
+
+// resumeLinks lets the links that have waited for room ask for it again.
+func (c *conn) resumeLinks() {
+	links := c.unread
+	c.unread = nil
+	for _, k := range links {
+		k.awaitsRoom = false
+		k.net.ResumeReading()
+		k.expect(k.expected)
 	}
 }
 
@@ -355,7 +404,7 @@ func (k *link) end() {
 // returns false if the link is lost or dismissed, so that the upstream must stop using it.
 func (k *link) review() bool {
 	c := k.client
-	if k.throttled && c.net.Unsent() <= c.loop.net.Limits().OutboundSoftBytes/2 {
+	if k.throttled && !k.awaitsRoom && c.net.Unsent() <= c.loop.net.Limits().OutboundSoftBytes/2 {
 		k.throttled = false
 		k.write(frameThrottle, 0, flag(false))
 	}
@@ -391,6 +440,7 @@ func (k *link) lost() {
 		k.upstream.master.suspect.Notify()
 	}
 	k.phase = phaseLost
+	k.release()
 	k.endOpening()
 	k.client.loop.gateway.counters.links.Add(-1)
 	k.client.reviewSoon()

@@ -214,8 +214,9 @@ func (r *pullRequest) Interrupted(awaits frontend.Step, rejection *wire.Error) f
 	case awaits == frontend.AwaitsRoom:
 		err = errNoRoom
 		// Close the connection only if this client is at fault. If it is not backed up, the pull
-		// has waited for its own cold reads or for memory that other clients hold.
-		if !r.front.Cancelled() && c.Net.IsBackedUp() {
+		// has waited for its own cold reads or for memory that other clients hold. A link also
+		// counts as backed up while the node that forwards is short of memory.
+		if !r.front.Cancelled() && !c.Forwarded && c.Net.IsBackedUp() {
 			c.Net.CloseAfterIteration(netio.ErrNotReading)
 		}
 	}
