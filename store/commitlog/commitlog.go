@@ -81,7 +81,6 @@ type CommitLog struct {
 	// tickedAt and recentFrom are the write offsets at the last Tick and at the one before.
 	tickedAt   message.PhyOffset
 	recentFrom atomic.Int64
-	growth     atomic.Int64 // their difference
 	// residentFrom is the oldest position that this run has read or written: older pages may not be
 	// in memory.
 	residentFrom message.PhyOffset
@@ -93,8 +92,9 @@ type CommitLog struct {
 	syncedDir atomic.Int64
 	// writtenBack is the end of the last WriteBack; guarded by syncMu.
 	writtenBack message.PhyOffset
-	// meanSyncBytes is a moving average of the bytes in a sync.
-	meanSyncBytes atomic.Int64
+	// bulkBytes counts the bytes of large records and large syncs since the last Tick. bulkRate is
+	// that count for the second before; see prewriter.pays.
+	bulkBytes, bulkRate atomic.Int64
 	// largeFoliosTo is the offset from which the page cache has only single pages; see folios.go.
 	largeFoliosTo atomic.Int64
 	// usesPwrite says how records are appended; see pwrite.go. It is stored under mu.
@@ -387,7 +387,7 @@ func (l *CommitLog) Tick(hotBytes int64) (closed int) {
 	}
 	l.recentFrom.Store(int64(l.tickedAt))
 	l.tickedAt = l.Wrote()
-	l.growth.Store(int64(l.tickedAt) - l.recentFrom.Load())
+	l.bulkRate.Store(l.bulkBytes.Swap(0))
 	l.residency.readClock()
 	l.moveHotWindow(hotBytes)
 	l.probeHealth()

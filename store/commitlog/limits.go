@@ -39,9 +39,12 @@ const (
 	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. More gains nothing, and the pages may
 	// be evicted before they are used.
 	prewriteBytes = 64 << 20
-	// While the log grows by less than prewriteGrowthMax each second, the zeros take at most an
-	// eighth of a volume with 125 MB/s.
-	prewriteGrowthMax = 16 << 20
+	// The prewriter pauses while bulkRateMax bytes a second, an eighth of a volume with 125 MB/s,
+	// are in records of bulkRecordBytes or in syncs of bulkSyncBytes. On that volume, the zeros for
+	// such a sync take longer than the update of the metadata that they save.
+	bulkRateMax     = 16 << 20
+	bulkRecordBytes = 8 << 10
+	bulkSyncBytes   = 256 << 10
 	// prewriteStepBytes is the size of one prewrite. It is small because a log sync may queue after
 	// it.
 	prewriteStepBytes = 256 << 10

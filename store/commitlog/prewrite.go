@@ -57,11 +57,25 @@ func newPrewriter(l *CommitLog) *prewriter {
 
 func (w *prewriter) isOn() bool { return w.l.set.Warm || w.l.isSyncFlush() }
 
-// pays reports whether zeros are worth the bandwidth that they take from the log. They are cheap
-// while the log grows slowly. They save each sync the same time, which matters less to a large
-// sync.
-func (w *prewriter) pays() bool {
-	return w.l.growth.Load() < prewriteGrowthMax || w.l.meanSyncBytes.Load() < base.OperationBytes
+// pays reports whether zeros are worth the bandwidth that they take from the log. They save each
+// waiting send the same time, but cost as many bytes as the send has. And a large sync waits for
+// the bandwidth, not for the metadata. So they pay unless much of the log is in large records or
+// large syncs.
+func (w *prewriter) pays() bool { return w.l.bulkRate.Load() < bulkRateMax }
+
+// noteRecord is called for each record that is appended, and noteSync for each sync.
+//
+// hot: 0 allocs
+func (l *CommitLog) noteRecord(bytes int64) {
+	if bytes >= bulkRecordBytes {
+		l.bulkBytes.Add(bytes)
+	}
+}
+
+func (l *CommitLog) noteSync(bytes int64) {
+	if bytes >= bulkSyncBytes {
+		l.bulkBytes.Add(bytes)
+	}
 }
 
 // wake never blocks.

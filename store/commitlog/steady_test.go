@@ -87,28 +87,51 @@ func TestChangeOfTheFlushModeChangesTheWayOfWriting(t *testing.T) {
 }
 
 func TestZerosAreWrittenOnlyWhileTheyPay(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l := openLog(t, faultfs.New(), storetest.Settings("/s", withSyncFlush, largeFiles))
-		// keepsLead reports whether the prewriter replaces its lead during some syncs of this size.
-		keepsLead := func(growth int64, syncBytes int) bool {
-			l.growth.Store(growth)
-			for range 100 {
-				appendBody(t, l, &Sequence{}, strings.Repeat("x", syncBytes))
-				mustSync(t, l)
+	for name, c := range map[string]struct {
+		bytesPerSecond, recordBytes, recordsPerSync int
+		pays                                        bool
+	}{
+		"few large records":           {4 << 20, 16 << 10, 1, true},
+		"many large records":          {18 << 20, 16 << 10, 4, false},
+		"small records in a pipeline": {18 << 20, 2 << 10, 32, true},
+		"large syncs":                 {18 << 20, 2 << 10, 200, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			master := openLog(t, faultfs.New(), storetest.Settings("/s", withSyncFlush, largeFiles))
+			slave := openLog(t, faultfs.New(), storetest.Settings("/s", withSyncFlush, largeFiles))
+			slave.SetReplica(true)
+			queue := &Sequence{}
+			grow := func(bytes int) {
+				for range bytes / c.recordBytes / c.recordsPerSync {
+					for range c.recordsPerSync {
+						appendBody(t, master, queue, strings.Repeat("x", c.recordBytes))
+					}
+					_, err := slave.AppendRaw(master.curData[slave.Wrote():master.Wrote()])
+					must(t, err)
+					mustSync(t, master)
+					mustSync(t, slave)
+				}
+				synctest.Wait()
 			}
-			l.prewrite.wake()
-			synctest.Wait()
-			return l.Warm().AheadBytes > prewriteBytes-2*prewriteStepBytes
-		}
-		testutil.Equal(t, "large syncs of a slow log", keepsLead(1<<20, 64<<10), true)
-		testutil.Equal(t, "large syncs of a fast log", keepsLead(40<<20, 64<<10), false)
-		testutil.Equal(t, "small syncs of a fast log", keepsLead(40<<20, 4<<10), true)
+			check := func(what string, hasLead bool) {
+				for _, l := range []*CommitLog{master, slave} {
+					testutil.Equal(t, name+": "+what, l.Warm().AheadBytes > prewriteBytes-3*prewriteStepBytes, hasLead)
+				}
+			}
+			tick := func() {
+				master.Tick(1 << 30)
+				slave.Tick(1 << 30)
+				synctest.Wait()
+			}
 
-		l.Tick(1 << 30)
-		testutil.Equal(t, "the growth at the first tick", l.growth.Load(), int64(l.Wrote()))
-		l.Tick(1 << 30)
-		testutil.Equal(t, "the growth of an idle log", l.growth.Load(), 0)
-	})
+			grow(c.bytesPerSecond)
+			tick()
+			grow(2 << 20)
+			check("the prewriter keeps its lead", c.pays)
+			tick()
+			check("the prewriter regains its lead after a quiet second", true)
+		})
+	}
 }
 
 // folioDisk has large folios of folioBytes, and records the advice for its mappings.

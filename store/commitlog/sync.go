@@ -37,8 +37,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	}
 	l.flushedTime.Store(storeTime)
 	l.flushed.Store(int64(target))
-	mean := l.meanSyncBytes.Load()
-	l.meanSyncBytes.Store(mean + (int64(target-from)-mean)/16)
+	l.noteSync(int64(target - from))
 	l.splitLastFolio(from, target)
 	if l.isSyncFlush() {
 		l.pacer.NoteSync(began)
