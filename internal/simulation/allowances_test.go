@@ -28,7 +28,7 @@ var (
 	unanswered = allow("unanswered", "reference/durability.md",
 		"A request that gets no response, or a timeout code, may or may not have taken effect.")
 	unsynced = allow("unsynced", "reference/durability.md",
-		"| acknowledged, `ASYNC_FLUSH` | kept | may be lost back to the last sync |")
+		"| acknowledged, `ASYNC_FLUSH` | kept | the last 100 ms may be lost |")
 	notUploaded = allow("not uploaded", "reference/tiering.md",
 		"Messages sent after the last upload are lost, and their queue offsets are used again.")
 	expiredFile = allow("expired file", "internals/retention.md",
