@@ -92,9 +92,6 @@ type CommitLog struct {
 	syncedDir atomic.Int64
 	// writtenBack is the end of the last WriteBack; guarded by syncMu.
 	writtenBack message.PhyOffset
-	// bulkBytes counts the bytes of large records and large syncs since the last Tick. bulkRate is
-	// that count for the second before; see prewriter.pays.
-	bulkBytes, bulkRate atomic.Int64
 	// largeFoliosTo is the offset from which the page cache has only single pages; see folios.go.
 	largeFoliosTo atomic.Int64
 	// usesPwrite says how records are appended; see pwrite.go. It is stored under mu.
@@ -118,10 +115,11 @@ type CommitLog struct {
 	removing    chan struct{}
 	removedFrom string // the directory of the last removal, until it is synced
 
-	alloc    *allocator
-	prefault *prefaulter
-	prewrite *prewriter
-	fdCache  *base.FileCache
+	alloc     *allocator
+	prefault  *prefaulter
+	prewrite  *prewriter
+	zeroPause zeroPause
+	fdCache   *base.FileCache
 
 	pacer *base.Pacer
 	// prefetches has the reads that are in flight or wait for the Pacer. It maps a Range to a
@@ -387,7 +385,7 @@ func (l *CommitLog) Tick(hotBytes int64) (closed int) {
 	}
 	l.recentFrom.Store(int64(l.tickedAt))
 	l.tickedAt = l.Wrote()
-	l.bulkRate.Store(l.bulkBytes.Swap(0))
+	l.zeroPause.tick()
 	l.residency.readClock()
 	l.moveHotWindow(hotBytes)
 	l.probeHealth()

@@ -39,12 +39,16 @@ const (
 	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. More gains nothing, and the pages may
 	// be evicted before they are used.
 	prewriteBytes = 64 << 20
-	// The prewriter pauses while bulkRateMax bytes a second, an eighth of a volume with 125 MB/s,
+	// The prewriter pauses while bulkRateMin bytes a second, an eighth of a volume with 125 MB/s,
 	// are in records of bulkRecordBytes or in syncs of bulkSyncBytes. On that volume, the zeros for
 	// such a sync take longer than the update of the metadata that they save.
-	bulkRateMax     = 16 << 20
+	bulkRateMin     = 16 << 20
 	bulkRecordBytes = 8 << 10
 	bulkSyncBytes   = 256 << 10
+	// After slowTicksMax slow seconds in such a pause, the zeros return for heldTicksMax seconds. A
+	// shorter slowdown is more often a gap in the traffic.
+	slowTicksMax = 3
+	heldTicksMax = 60
 	// prewriteStepBytes is the size of one prewrite. It is small because a log sync may queue after
 	// it.
 	prewriteStepBytes = 256 << 10

@@ -17,8 +17,8 @@ import (
 // time of a sync that producers wait for.
 //
 // With SYNC_FLUSH it stays prewriteBytes ahead, at the cost of writing every byte twice, for as
-// long as that pays. It does nothing if the files are so small that they end inside the prefault
-// window.
+// long as that pays; see zeroPause. It does nothing if the files are so small that they end inside
+// the prefault window.
 //
 // With warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) it writes all allocated files,
 // in either flush mode, and locks the current and the next file in memory if permitted. Unlike in
@@ -56,27 +56,6 @@ func newPrewriter(l *CommitLog) *prewriter {
 }
 
 func (w *prewriter) isOn() bool { return w.l.set.Warm || w.l.isSyncFlush() }
-
-// pays reports whether zeros are worth the bandwidth that they take from the log. They save each
-// waiting send the same time, but cost as many bytes as the send has. And a large sync waits for
-// the bandwidth, not for the metadata. So they pay unless much of the log is in large records or
-// large syncs.
-func (w *prewriter) pays() bool { return w.l.bulkRate.Load() < bulkRateMax }
-
-// noteRecord is called for each record that is appended, and noteSync for each sync.
-//
-// hot: 0 allocs
-func (l *CommitLog) noteRecord(bytes int64) {
-	if bytes >= bulkRecordBytes {
-		l.bulkBytes.Add(bytes)
-	}
-}
-
-func (l *CommitLog) noteSync(bytes int64) {
-	if bytes >= bulkSyncBytes {
-		l.bulkBytes.Add(bytes)
-	}
-}
 
 // wake never blocks.
 func (w *prewriter) wake() {
@@ -117,7 +96,7 @@ func (w *prewriter) step() bool {
 	wrote := l.Wrote()
 	from := max(message.PhyOffset(w.written.Load()), (wrote+w.margin())&^(sysio.PageSize-1))
 	f := l.files.Load().at(from)
-	isWanted := l.set.Warm || (l.isSyncFlush() && w.pays())
+	isWanted := l.set.Warm || (l.isSyncFlush() && !l.zeroPause.isOn.Load())
 	if f == nil || f == w.broken || !isWanted {
 		return false
 	}
