@@ -23,6 +23,11 @@ func (l *CommitLog) adviseFolios(v *mappedView, window int64, wrote message.PhyO
 	if isWanted {
 		l.largeFoliosTo.Store(max(l.largeFoliosTo.Load(), int64(wrote)+window+readAheadFolios*v.folioBytes))
 	}
+	v.setReadAhead(isWanted)
+}
+
+// setReadAhead requires prefaulter.mu.
+func (v *mappedView) setReadAhead(isWanted bool) {
 	if isWanted == v.readsAhead {
 		return
 	}

@@ -121,6 +121,10 @@ func (w *prewriter) write(f *mappedFile, at, n int64) error {
 	if v == nil {
 		return base.ErrNotReady
 	}
+	// Right after a change to SYNC_FLUSH, the mapping may still read ahead.
+	w.l.prefault.mu.Lock()
+	v.setReadAhead(false)
+	w.l.prefault.mu.Unlock()
 	for from := at; from < at+n; from += prefaultStepBytes {
 		if err := v.mapping.Populate(from, min(prefaultStepBytes, at+n-from)); err != nil {
 			return err

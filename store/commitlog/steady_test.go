@@ -220,5 +220,11 @@ func TestLargeFoliosOnlyWhileTheLogGrowsQuickly(t *testing.T) {
 		grow(1e6, 60_000)
 		testutil.Equal(t, "read-ahead at 60 kB/s", disk.readsAhead, false)
 		testutil.Equal(t, "splits while large folios are left", splitsOfSmallSync(), 1)
+
+		grow(8e6, 500e6)
+		l.SetSyncFlush(true)
+		l.prewrite.wake()
+		synctest.Wait()
+		testutil.Equal(t, "read-ahead while zeros are written", disk.readsAhead, false)
 	})
 }
