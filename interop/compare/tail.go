@@ -72,7 +72,7 @@ func newTailRows() (all []*row) {
 		{"readahead", "ext4, pull, 50/s, a read-ahead of 4 MiB", tailLoad{rate: 50, readAheadKiB: 4096}},
 		{"20k", "ext4, pull, 20,000/s", tailLoad{rate: manyRate}},
 		{"20k-xfs", "XFS, pull, 20,000/s", tailLoad{fileSystem: "xfs", rate: manyRate}},
-		{"20k-queues", "ext4, pull, 20,000/s, 1,024 queues", tailLoad{rate: manyRate, queues: 1024}},
+		{"20k-queues", "ext4, pull, 20,000/s, 4,000 queues", tailLoad{rate: manyRate, queues: 4000}},
 		{"third", "ext4, pull, a third of the volume", tailLoad{rate: thirdRate, size: largeBodyBytes}},
 		{"third-xfs", "XFS, pull, a third of the volume", tailLoad{fileSystem: "xfs", rate: thirdRate, size: largeBodyBytes}},
 		{"third-loops", "ext4, pull, a third of the volume, four loops", tailLoad{rate: thirdRate, size: largeBodyBytes, loops: 4}},
