@@ -112,7 +112,7 @@ func TestSendBackWithoutRoomForItsPropertiesIsADeadLetter(t *testing.T) {
 func TestSavedOffsetsPassNoUnsyncedSendBack(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDiskAt(disk, "store"), WithoutTimedSyncs())
+	b := Start(t, OnDiskAt(disk, "store"), With("flushIntervalCommitLog=60000"))
 	b.Parts().State.PauseBatches(true)
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x")))

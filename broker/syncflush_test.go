@@ -13,7 +13,7 @@ import (
 func TestFlushModeChangesAtRunTime(t *testing.T) {
 	t.Parallel()
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles), WithoutTimedSyncs())
+	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	c, admin := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
 	c.MustSend(SendHeader("T", 0, ""), []byte("first"))
 	admin.ExpectReply(0, wire.RequestUpdateBrokerConfig, nil, SyncFlush)

@@ -77,6 +77,7 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	cfg.MessageDelayLevel, cfg.ReputShards, cfg.UnflushedMaxBytes = o.levels, 2, 2<<30
 	cfg.FlushIntervalCommitLog, cfg.FlushCommitLogLeastPages, cfg.FlushCommitLogThoroughInterval = 500, 4, 10_000
 	cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueLeastPages, cfg.FlushConsumeQueueThoroughInterval = 1000, 2, 60_000
+	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
 	must(t, err)
 	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(),

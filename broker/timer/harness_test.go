@@ -77,6 +77,7 @@ func (b *fixture) start() {
 	b.store, err = store.Open(store.Options{FS: b.disk, Config: cfg, Now: b.now})
 	must(b.t, err)
 	must(b.t, b.disk.MkdirAll(root+"/config", 0o755))
+	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
 	must(b.t, err)
 	b.Service, err = Open(Options{FS: b.disk, Root: root, Store: b.store, Appender: b, Logger: b.log.Logger(), Now: b.now,

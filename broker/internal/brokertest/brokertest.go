@@ -77,6 +77,7 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 	p := &Parts{Config: cfg, Disk: disk, Locks: locks.New(locks.Options{}), Polls: longpoll.New(), Stats: stats.New(now(), nil)}
 	p.Store, err = store.Open(store.Options{FS: disk, Config: cfg})
 	must(err)
+	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	p.Engine, err = engine.New(p.Store, cfg, engine.Options{Announcer: announcer{p}})
 	must(err)
 	must(p.Engine.Start())

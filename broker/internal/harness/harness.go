@@ -112,7 +112,9 @@ func (b *Broker) loadSettings() *config.Config {
 	if err != nil {
 		b.T.Fatal(err)
 	}
-	cfg.LongerLossWindow = b.setup.lossWindow
+	// A test that cuts the power, or that expects a request to sync, needs records to stay
+	// unsynced.
+	cfg.LongerLossWindow = time.Duration(cfg.FlushCommitLogThoroughInterval) * time.Millisecond
 	cfg.Resolve(config.ThisMachine())
 	return cfg
 }

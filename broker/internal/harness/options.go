@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	"peregrine/broker"
 	"peregrine/broker/front/frontend"
@@ -26,7 +25,6 @@ type setup struct {
 	endpoint    gateway.Endpoint
 	replica     bool
 	closedPorts bool
-	lossWindow  time.Duration
 	dialAdmin   func(*Broker) *Client
 	afterStart  []func(*Broker)
 }
@@ -43,13 +41,6 @@ func Combine(options ...Option) Option {
 // With adds broker.conf settings of the form key=value.
 func With(settings ...string) Option {
 	return func(s *setup) { s.settings = append(s.settings, settings...) }
-}
-
-// WithoutTimedSyncs leaves the log of ASYNC_FLUSH unsynced for an hour, unless a request waits for
-// a sync.
-func WithoutTimedSyncs() Option {
-	return Combine(With("flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000"),
-		func(s *setup) { s.lossWindow = time.Hour })
 }
 
 // OnDisk puts the store into /data of a simulated disk.

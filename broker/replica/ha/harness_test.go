@@ -55,6 +55,7 @@ func newNode(t testing.TB, role []string, settings ...string) *node {
 		fmt.Sprint("mappedFileSizeCommitLog=", segment), "mappedFileSizeConsumeQueue=2000"}, role, settings)
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
 	must(t, err)
+	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	n := &node{t: t, disk: faultfs.New(), Options: Options{Config: cfg, Logger: slog.New(slog.DiscardHandler)}}
 	n.open()
 	t.Cleanup(n.close)

@@ -36,7 +36,7 @@ func TestFirstSendToATopicWaitsForTheSync(t *testing.T) {
 
 func TestFlushModeChangesUnderLoad(t *testing.T) {
 	t.Parallel()
-	b := Start(t, With(SmallFiles), WithoutTimedSyncs())
+	b := Start(t, With(SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	load, c := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.Addr, wire.EncodingJSON)
 	c.CreateTopic("T", 2)
 	const rounds, burst = 50, 20
