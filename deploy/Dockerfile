@@ -6,7 +6,7 @@ ARG BASE=debian:bookworm-slim
 # The stage or image that has the binary as /peregrine, and its notices as /THIRD-PARTY-NOTICES.txt.
 ARG BINARY=build
 
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

@@ -52,7 +52,7 @@
 // gnet needs descriptors and epoll, which a testing/synctest bubble cannot wait for. With
 // Options.Network, the same loops therefore run on plain goroutines and net.Conns (stream.go).
 //
-// # Pitfalls of gnet v2.9.7
+// # Pitfalls of gnet v2.10.2
 //
 // Recheck these workarounds when upgrading gnet.
 //

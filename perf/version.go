@@ -7,7 +7,7 @@ import (
 	"runtime/debug"
 )
 
-// Version describes the build, for example `peregrine 0.1.0 (1a2b3c4d5e6f, go1.26, linux/amd64)`.
+// Version describes the build, for example `peregrine 0.1.0 (1a2b3c4d5e6f, go1.27, linux/amd64)`.
 // stamped is the version set at link time. If it is empty, the module version is used.
 func Version(stamped string) string {
 	version, revision := stamped, ""

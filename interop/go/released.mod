@@ -1,7 +1,7 @@
 // go.mod with the last release of the client, for the command in steady/.
 module peregrine/interop/go
 
-go 1.26.0
+go 1.27.0
 
 require github.com/apache/rocketmq-client-go/v2 v2.1.2
 

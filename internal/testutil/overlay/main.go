@@ -29,7 +29,8 @@ var changes = []change{
 	// The keys of the hash functions, the address of the heap, and the maps that packages make when
 	// they are initialized are the same in every process.
 	{"runtime/rand.go", "globalRand.state.Init(*seed)", "globalRand.state.Init([32]byte{1})"},
-	{"runtime/rand.go", "mp.cheaprand = rand()", "mp.cheaprand = bootstrapRand()"},
+	{"runtime/rand.go", "mp.cheaprand = uint32(rand())", "mp.cheaprand = uint32(bootstrapRand())"},
+	{"runtime/rand.go", "mp.cheaprand64 = rand()", "mp.cheaprand64 = bootstrapRand()"},
 
 	// The seed decides the order of maps, the global sources of math/rand, the case that a select
 	// takes, and the order of timers that are due together.

@@ -1,7 +1,7 @@
 // A module of its own: the dependencies of the SDK stay out of peregrine's.
 module peregrine/interop/sdk/go
 
-go 1.26.0
+go 1.27.0
 
 require github.com/apache/rocketmq-clients/golang/v5 v5.1.4
 

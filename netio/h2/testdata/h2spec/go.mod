@@ -1,7 +1,7 @@
 // The conformance suite is a module of its own, so that the broker does not depend on it.
 module h2spec
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/fatih/color v1.19.0 // indirect
