@@ -2,6 +2,7 @@ package netio
 
 import (
 	"fmt"
+	"io"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -219,4 +220,32 @@ func TestThrottledPeerIsNotClosedAsStalled(t *testing.T) {
 		b.poll()
 		testutil.Equal(t, "closed", c.Closed(), false)
 	})
+}
+
+// The client reads only from the socket's send queue, and only before the budget is congested.
+func TestProgressBeforeACongestionCounts(t *testing.T) {
+	if !hasEpoll {
+		return // the socket cannot be asked
+	}
+	const responseBytes = 400 << 10
+	closed := make(chan bool, 1)
+	s := startServer(t, &scripted{frame: func(c *Conn, _ []byte) {
+		if c.respondedAt == 0 {
+			writeParts(c, [][]byte{make([]byte, responseBytes)})
+			c.HoldOutput(mib)
+			c.outbound.Progressed.Add(-int64(2 * stallTimeout))
+		} else {
+			c.loop.srv.preparing.SetUsed(13 * mib)
+		}
+		c.loop.checkWatched()
+		closed <- c.Closed()
+	}}, func(o *Options) { o.Limits.OutboundBytes = 24 * mib })
+	c := dial(t, s.addr)
+	c.send(requestOfSize(1))
+	testutil.Equal(t, "closed before the congestion", <-closed, false)
+	if _, err := io.CopyN(io.Discard, c, responseBytes); err != nil {
+		t.Fatal(err)
+	}
+	c.send(requestOfSize(1))
+	testutil.Equal(t, "closed when the congestion begins", <-closed, false)
 }
