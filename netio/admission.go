@@ -158,7 +158,7 @@ func (c *Conn) NoteResponse(size int) {
 // judgePace revises the pace of c once its latest response has left, or is late. c.pending must be
 // up to date.
 func (c *Conn) judgePace() {
-	hasLeft := c.pending+c.queued <= progressBytes
+	hasLeft := c.pending+c.queued+len(c.Out) <= progressBytes
 	// The kernel takes megabytes for a client that reads nothing, so the socket must be asked too.
 	// That system call can wait until the pace matters.
 	if !c.isUnjudged || (hasLeft && !c.congested()) {

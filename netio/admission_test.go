@@ -100,6 +100,18 @@ func TestPaceIsRevisedInBothDirections(t *testing.T) {
 	})
 }
 
+// A node that forwards asks for room right after it has added a response to Out.
+func TestResponseThatIsNotWrittenYetHasNotLeft(t *testing.T) {
+	withBudget(t, func(t *testing.T, b *budgetOf64MiB) {
+		b.fill(41 * mib)
+		c := b.open(0, paceSlow)
+		c.Out = make([]byte, mib)
+		c.NoteResponse(mib)
+		testutil.Equal(t, "room for the next response", c.Fits(mib), false)
+		testutil.Equal(t, "the pace", c.pace.Load(), paceSlow)
+	})
+}
+
 func TestResponseThatStaysInTheSocketIsLate(t *testing.T) {
 	if !hasEpoll {
 		return // the socket cannot be asked
