@@ -209,7 +209,9 @@ func (c *Conn) read(f *frame) (*wire.Command, error) {
 			return &f.cmd, nil
 		}
 		have := len(f.buf)
-		f.buf = slices.Grow(f.buf, min(size-have, readBufferBytes))
+		// The size is only a claim, so the buffer grows with what has arrived. Large steps keep a
+		// long frame from being copied many times.
+		f.buf = slices.Grow(f.buf, min(size-have, max(readBufferBytes, 32*have)))
 		n, err := c.in.Read(f.buf[have:min(size, cap(f.buf))])
 		f.buf = f.buf[:have+n]
 		if err != nil && len(f.buf) < size {
