@@ -67,6 +67,23 @@ func TestPasswordsAreSealedInTheLog(t *testing.T) {
 	}
 }
 
+// Only acl.json has the key that seals a password in the log, and a broker serves before its first
+// regular checkpoint has written that file.
+func TestAPasswordSurvivesAKillBeforeTheFirstCheckpoint(t *testing.T) {
+	disk := faultfs.New()
+	master := fixture{t: t, journal: new(statelogtest.Journal)}
+	var state *statelog.Log
+	master.Table, state = follow(t, master, disk, enabled...)
+	if err := state.Lead(); err != nil {
+		t.Fatal(err)
+	}
+	master.must(master.AddConfigured())
+	master.add("u")
+	restarted, _ := follow(t, master, disk.Kill(), enabled...)
+	password, _ := restarted.Password("u")
+	testutil.Equal(t, "the password after the restart", password, "secret")
+}
+
 func TestAnElectionDoesNotBringBackAConfiguredUser(t *testing.T) {
 	settings := append([]string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1"}, enabled...)
 	disk := faultfs.New()
