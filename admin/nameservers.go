@@ -126,7 +126,7 @@ func (v *View) merge(server Server, answer View) {
 	hasAdded := false
 	for name, data := range answer.registered.BrokerAddrTable {
 		addsMaster := data.BrokerAddrs[0] != "" && v.lacksMaster(name)
-		if addsMaster || !v.isRegistered(name) {
+		if addsMaster || !v.IsRegistered(name) {
 			v.registered.BrokerAddrTable[name] = data
 			hasAdded = true
 		}
@@ -135,7 +135,7 @@ func (v *View) merge(server Server, answer View) {
 		v.sources = slices.Insert(v.sources, 0, server)
 	}
 	v.isCutOff = answer.isCutOff
-	down := slices.DeleteFunc(append(v.Down, answer.Down...), v.isRegistered)
+	down := slices.DeleteFunc(append(v.Down, answer.Down...), v.IsRegistered)
 	slices.Sort(down)
 	v.Down = slices.Compact(down)
 }

@@ -40,13 +40,14 @@ func (v View) brokers() []wire.BrokerData {
 	return slices.Collect(maps.Values(v.registered.BrokerAddrTable))
 }
 
-func (v View) isRegistered(name string) bool {
+// IsRegistered reports whether a name server lists a replica of a broker name.
+func (v View) IsRegistered(name string) bool {
 	return len(v.registered.BrokerAddrTable[name].BrokerAddrs) > 0
 }
 
 // lacksMaster reports whether only slaves of a broker name are registered.
 func (v View) lacksMaster(name string) bool {
-	return v.isRegistered(name) && v.registered.BrokerAddrTable[name].BrokerAddrs[0] == ""
+	return v.IsRegistered(name) && v.registered.BrokerAddrTable[name].BrokerAddrs[0] == ""
 }
 
 // masterless returns the first slave of each selected broker name that lacks a master.
@@ -121,7 +122,7 @@ func (c *Client) ClusterView(ctx context.Context) (View, error) {
 	}
 	// The controllers may know a broker name that has yet to register with a restarted name server.
 	// Ask the other name servers before that broker name is reported as down.
-	hasUnregistered := slices.ContainsFunc(v.Down, func(name string) bool { return !v.isRegistered(name) })
+	hasUnregistered := slices.ContainsFunc(v.Down, func(name string) bool { return !v.IsRegistered(name) })
 	if hasUnregistered && !hasAskedAll && !c.asked.asksAll.Swap(true) {
 		return c.ClusterView(ctx)
 	}
@@ -146,8 +147,8 @@ func (v *View) addCluster(reports []reportedStatus) {
 		return
 	}
 	v.Members = append(v.Members, status.Members...)
-	v.Unelected = append(v.Unelected, slices.DeleteFunc(status.Unelected, v.isRegistered)...)
-	v.Down = append(v.Down, slices.DeleteFunc(status.Others, v.isRegistered)...)
+	v.Unelected = append(v.Unelected, slices.DeleteFunc(status.Unelected, v.IsRegistered)...)
+	v.Down = append(v.Down, slices.DeleteFunc(status.Others, v.IsRegistered)...)
 	v.Down = append(v.Down, slices.DeleteFunc(status.Members, func(name string) bool { return responds[name] })...)
 	for _, r := range reports {
 		// If a master does not respond but its slaves do, it may be unreachable only from here, and

@@ -33,6 +33,9 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.recoverLite(); err != nil {
 		return fmt.Errorf("opening the store of lite topics: %w", err)
 	}
+	if err := b.role.snapshots.ContinueRestoredQueues(); err != nil {
+		return fmt.Errorf("setting the offsets of the restored queues: %w", err)
+	}
 	b.store.EndRecovery()
 	if err := errors.Join(b.tier.Recover(), b.tierOff.Recover()); err != nil {
 		return fmt.Errorf("recovering the local list of the messages in tiered storage: %w", err)
@@ -84,9 +87,9 @@ func (b *Broker) topicsAreCurrent() bool {
 // an entry in topics.json. Apache RocketMQ leaves no other trace of a deletion.
 func (b *Broker) skipDeletedTopics(withoutDir []string) error {
 	// Draw no conclusion if either sign of a deletion is unreliable. A topics.json that is a
-	// checkpoint of the state log may lack a newly created topic, and a store that was restored
-	// from the tier has no queues yet.
-	if !b.topicsAreCurrent() || b.topics.Origin() == statefile.Logged || b.tier.Restored() {
+	// checkpoint of the state log may lack a newly created topic, and a restored store has no
+	// queues yet.
+	if !b.topicsAreCurrent() || b.topics.Origin() == statefile.Logged || b.isRestored() {
 		return nil
 	}
 	for _, topic := range withoutDir {
@@ -140,7 +143,7 @@ func (b *Broker) reconcile() (err error) {
 	b.apacheTier, err = apachetier.Open(apachetier.Options{
 		FS: b.fs, Config: b.cfg, Store: b.store, Logger: b.logger, Now: b.store.Now, Exists: b.hasTopic,
 	})
-	if err != nil || !b.tier.Restored() {
+	if err != nil || !b.isRestored() {
 		return err
 	}
 	return b.endRestore()

@@ -84,9 +84,9 @@ func (b *Broker) watchState() {
 // restore. The other replicas would take a snapshot from it, and with that the loss.
 func (r *role) markIfStateIsLost() error {
 	b := r.b
-	if b.store.InstalledSnapshot() != "" || b.tier.Restored() {
-		// The list of saved state came with the snapshot or from the tier, and describes another
-		// store. It says nothing about losses here until the next checkpoint has replaced it.
+	if b.store.InstalledSnapshot() != "" || b.isRestored() {
+		// The list of saved state came with a snapshot or a restore, and describes another store.
+		// It says nothing about losses here until the next checkpoint has replaced it.
 		return nil
 	}
 	if b.cfg.EnableControllerMode && b.tier.HoldsLogOfOthers() {

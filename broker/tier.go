@@ -2,6 +2,7 @@ package broker
 
 import (
 	"peregrine/broker/tables/topics"
+	"peregrine/store/snapshot"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
 )
@@ -32,10 +33,16 @@ func (b *Broker) isCompacted(topic string) bool {
 	return b.cfg.EnableCompaction && t != nil && t.Kind() == topics.Compacted
 }
 
+// isRestored reports whether this is the first start after a restore from a backup or the tier.
+func (b *Broker) isRestored() bool { return b.store.Restored() || b.tier.Restored() }
+
 // endRestore saves the tables, which the state log has brought level with the restored queues.
 func (b *Broker) endRestore() error {
 	if err := b.state.Checkpoint(); err != nil {
 		return err
+	}
+	if b.store.Restored() {
+		return snapshot.Dir{FS: b.fs, Root: b.cfg.StorePathRootDir}.EndRestore()
 	}
 	return b.tier.EndRestore()
 }

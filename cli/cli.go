@@ -64,8 +64,9 @@ func groupCommands(root *cobra.Command) {
 		{"Topics, consumer groups and messages:", "topic group message dlq lite request reply apply"},
 		{"Users, ACL and quotas:", "user acl quota security"},
 		{"Operate a cluster:", "cluster config context health top stalls support-bundle"},
+		{"Back up and restore:", "backup restore"},
 		{"Run one role of a cluster:", "namesrv controller proxy"},
-		{"Check, repair and measure:", "doctor dump restore bench"},
+		{"Check, repair and measure:", "doctor dump bench"},
 	} {
 		root.AddGroup(&cobra.Group{ID: section.title, Title: section.title})
 		for _, cmd := range root.Commands() {

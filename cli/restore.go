@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -17,21 +19,23 @@ import (
 	"peregrine/internal/output"
 	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
+	"peregrine/store/backup"
 	"peregrine/store/tiered"
 )
 
 func restoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore [flags] [key=value ...]",
-		Short: "Rebuild a lost store directory from tiered storage",
-		Long: "Rebuild the store of a lost broker in an empty directory, from the tiered storage that peregrine.tier names.\nPass the " +
-			"broker's own flags and settings, including its brokerName, and then start it as usual.\n\n" +
-			"If the lost broker still runs, it stops uploading. An interrupted restore continues when it is repeated.",
+		Short: "Rebuild a store directory from a backup or from tiered storage",
+		Long: "Rebuild the store of a broker in an empty directory. Pass the broker's own flags and settings, including its\n" +
+			"brokerName, and then start it as usual. In a cluster, restore every node. See docs/operate/backup.md.\n\n" +
+			"Without --from, the store comes from the tiered storage that peregrine.tier names. If the lost broker still runs, it\n" +
+			"then stops uploading. An interrupted restore from the tier continues when it is repeated.",
 		DisableFlagParsing: true, // as for serve
 		RunE:               restore,
 	}
-	cmdline.Flags().VisitAll(func(f *pflag.Flag) {
-		if f.Name == "config" || f.Name == "store" {
+	cmdline.RestoreFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Name == "config" || f.Name == "store" || f.Name == "from" {
 			cmd.Flags().AddFlag(f)
 		}
 	})
@@ -39,12 +43,13 @@ func restoreCommand() *cobra.Command {
 }
 
 func restore(cmd *cobra.Command, args []string) error {
-	cfg, _, err := cmdline.Load(args, config.Getenv, os.ReadFile)
+	cfg, from, err := cmdline.LoadRestore(args, config.Getenv, os.ReadFile)
 	if errors.Is(err, cmdline.ErrHelp) {
 		return cmd.Help()
 	}
-	if err == nil && cfg.Tier == "" {
-		err = errors.New("restore: peregrine.tier is not set; pass -c broker.conf or peregrine.tier=s3://BUCKET/PREFIX")
+	if err == nil && cfg.Tier == "" && from == "" {
+		err = errors.New("restore: peregrine.tier is not set; pass --from with the directory of a backup, or -c broker.conf, " +
+			"or peregrine.tier=s3://BUCKET/PREFIX")
 	}
 	if err != nil {
 		return exit.With(exit.Usage, err)
@@ -53,12 +58,36 @@ func restore(cmd *cobra.Command, args []string) error {
 	ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	bar := output.NewProgress(cmd.ErrOrStderr(), "restoring the log")
-	done, err := tiered.Restore(ctx, tiered.Offline{FS: sysio.OS{}, Config: cfg, Progress: bar.Show})
+	var summary string
+	if from != "" {
+		summary, err = restoreBackup(ctx, cfg, from, bar)
+	} else {
+		summary, err = restoreTier(ctx, cfg, bar)
+	}
 	if bar.End(); err != nil && ctx.Err() != nil {
 		return exit.With(exit.Failed, errors.New("restore: interrupted; repeat the command to continue"))
 	} else if err != nil {
 		return exit.With(exit.Store, fmt.Errorf("restore: %w", err))
 	}
+	fmt.Fprintln(cmd.OutOrStdout(), summary)
+	return nil
+}
+
+func restoreBackup(ctx context.Context, cfg *config.Config, from string, bar *output.Progress) (summary string, _ error) {
+	m, err := backup.Restore(ctx, sysio.OS{WritesSteadily: true}, cfg, from, bar.Show)
+	if err != nil {
+		return "", err
+	}
+	summary = fmt.Sprintf("restored %s: broker %s as of %s, with %s of log", cfg.StorePathRootDir, output.Printable(m.Broker),
+		output.Time(m.Time.UnixMilli()), humanize.IBytes(uint64(m.LogBytes())))
+	if m.HasTier {
+		summary += "; the messages that were only in the tier are not in the backup, see docs/reference/backups.md"
+	}
+	return summary, nil
+}
+
+func restoreTier(ctx context.Context, cfg *config.Config, bar *output.Progress) (summary string, _ error) {
+	done, err := tiered.Restore(ctx, tiered.Offline{FS: sysio.OS{}, Config: cfg, Progress: bar.Show})
 	parts := []string{fmt.Sprintf("restored %s: the log from %d to %d, %s, %s", cfg.StorePathRootDir, done.Begin, done.End,
 		plural.Count(done.Queues, "queue"), plural.Count(done.Files, "state file"))}
 	if done.Newest > 0 {
@@ -67,6 +96,5 @@ func restore(cmd *cobra.Command, args []string) error {
 	if done.Gaps > 0 {
 		parts = append(parts, "the tier has "+plural.Count(done.Gaps, "gap"))
 	}
-	fmt.Fprintln(cmd.OutOrStdout(), strings.Join(parts, "; "))
-	return nil
+	return strings.Join(parts, "; "), err
 }

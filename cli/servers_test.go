@@ -25,8 +25,13 @@ type testServer struct {
 
 func startServer(t testing.TB, settings ...string) *testServer {
 	t.Helper()
+	return startServerIn(t, t.TempDir(), settings...)
+}
+
+func startServerIn(t testing.TB, store string, settings ...string) *testServer {
+	t.Helper()
 	s := &testServer{t: t}
-	flags := map[string]string{"store": t.TempDir(), "bind": "127.0.0.1", "http": "127.0.0.1:0"}
+	flags := map[string]string{"store": store, "bind": "127.0.0.1", "http": "127.0.0.1:0"}
 	settings = append([]string{"listenPort=0",
 		"brokerIP1=127.0.0.1", "brokerName=broker-a", "peregrine.namesrvListen=127.0.0.1:0", "peregrine.grpcListen=127.0.0.1:0",
 		"mappedFileSizeCommitLog=16777216", "mappedFileSizeConsumeQueue=60000", "maxHashSlotNum=1000", "maxIndexNum=20000"}, settings...)

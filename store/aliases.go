@@ -4,6 +4,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/store/commitlog"
 	"peregrine/store/consumequeue"
+	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/index"
 	"peregrine/store/internal/base"
@@ -90,3 +91,6 @@ func InnerUnit(phy message.PhyOffset, i, count message.QueueOffset) Unit {
 
 // Unlimited is the confirm limit of a log that does not wait for other replicas.
 const Unlimited = commitlog.Unlimited
+
+// RestoredName is the file that a restore from a backup leaves for the first start.
+const RestoredName = datadir.RestoredName

@@ -22,6 +22,9 @@ func (s *Store) StartsAsSlave() bool { return s.set.StartsAsSlave }
 // InstalledSnapshot returns the history of the snapshot that Open has installed, or "".
 func (s *Store) InstalledSnapshot() string { return s.installed }
 
+// Restored reports whether this is the first start after a restore from a backup.
+func (s *Store) Restored() bool { return s.restored }
+
 // outlivingDirs have what outlives the log: the next offsets of idle queues, and compacted
 // messages.
 var outlivingDirs = []string{format.QueueDirName, format.KVDirName, format.KVDirName + "/light", format.CompactionLogDirName}
@@ -83,6 +86,10 @@ func (s *Store) resumeReplica() {
 		// the newest record with a unit. The confirm offset in the checkpoint is not used, because
 		// it may be too old or too new.
 		confirmed := s.report.RedispatchFrom
+		if s.Restored() {
+			// All replicas are restored from the same backup, so no master can take any of it back.
+			confirmed = s.report.End
+		}
 		for q := range s.queues.Each {
 			if u, ok := q.LastUnit(); ok {
 				confirmed = max(confirmed, u.Phy+message.PhyOffset(u.Size))

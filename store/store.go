@@ -43,6 +43,7 @@ type Store struct {
 	report  RecoveryReport
 
 	installed   string   // see InstalledSnapshot
+	restored    bool     // see Restored
 	missingDirs []string // see FoundDirs
 
 	lightGzipEnd atomic.Int64 // see NoteGzip
@@ -105,6 +106,7 @@ func open(
 	s.dir.Losses.Save()
 	s.queues.SetHoles(s.HolesFrom(0))
 	s.OnDelete(s.batches.Remove)
+	s.restored = dir.Layout.Restored
 	s.resumeReplica()
 	// Record that the store is running before preallocation changes the log files, which a state
 	// file of a clean shutdown would no longer match.

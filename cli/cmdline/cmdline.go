@@ -63,7 +63,7 @@ func proxyArguments(args []string) []string {
 
 // Load is config.Arguments.Load for the arguments after "serve".
 func Load(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error) {
-	parsed, err := parse(args)
+	parsed, err := parse(Flags(), args)
 	if err != nil {
 		return nil, config.Report{}, err
 	}
@@ -72,15 +72,37 @@ func Load(args []string, env func(string) string, readFile func(string) ([]byte,
 
 // LoadProxy is config.Arguments.LoadProxy for the arguments after "proxy".
 func LoadProxy(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error) {
-	parsed, err := parse(args)
+	parsed, err := parse(Flags(), args)
 	if err != nil {
 		return nil, config.Report{}, err
 	}
 	return parsed.LoadProxy(env, readFile)
 }
 
-func parse(args []string) (config.Arguments, error) {
+// RestoreFlags returns the flags of LoadRestore.
+func RestoreFlags() *pflag.FlagSet {
 	flags := Flags()
+	flags.String("from", "", "restore the backup that \"peregrine backup\" has written to this `DIRECTORY`")
+	return flags
+}
+
+// LoadRestore is Load for the arguments after "restore". It also returns the value of --from.
+func LoadRestore(args []string, env func(string) string, readFile func(string) ([]byte, error)) (_ *config.Config, from string, _ error) {
+	parsed, err := parse(RestoreFlags(), args)
+	if err != nil {
+		return nil, "", err
+	}
+	from, isGiven := parsed.Flags["from"]
+	if isGiven && from == "" {
+		// A script's variable may be unset, and a restore from the tier would take the tier over.
+		return nil, "", errors.New("--from is empty; pass the directory of a backup")
+	}
+	delete(parsed.Flags, "from")
+	cfg, _, err := parsed.Load(env, readFile)
+	return cfg, from, err
+}
+
+func parse(flags *pflag.FlagSet, args []string) (config.Arguments, error) {
 	err := flags.Parse(proxyArguments(args))
 	if errors.Is(err, ErrHelp) {
 		return config.Arguments{}, ErrHelp

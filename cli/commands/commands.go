@@ -55,7 +55,8 @@ func (a *app) commands() []*cobra.Command {
 	commands := []*cobra.Command{a.produceCommand(), a.consumeCommand(), a.topicCommand(), a.groupCommand(), a.messageCommand(),
 		a.dlqCommand(), a.clusterCommand(), a.configCommand(), a.userCommand(), a.aclCommand(), a.quotaCommand(),
 		a.liteCommand(), a.topCommand(), a.applyCommand()}
-	commands = append(commands, a.requestCommand(), a.replyCommand(), a.healthCommand(), a.stallsCommand(), a.bundleCommand())
+	commands = append(commands, a.requestCommand(), a.replyCommand(), a.healthCommand(), a.stallsCommand(), a.bundleCommand(),
+		a.backupCommand())
 	for _, cmd := range commands {
 		a.addFlags(cmd.PersistentFlags())
 		_ = cmd.RegisterFlagCompletionFunc("broker", a.complete((*admin.Client).BrokerNames))

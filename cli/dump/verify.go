@@ -2,6 +2,7 @@ package dump
 
 import (
 	"fmt"
+	"path/filepath"
 
 	"peregrine/store"
 	"peregrine/store/inspect"
@@ -50,7 +51,8 @@ func (o *options) lastRun(d *inspect.Directory) *inspect.LastRun {
 	// The lock file shows whether peregrine ran last. But peregrine's first start can crash before
 	// it has written that file, so a store without log files also counts as peregrine's.
 	powerCut, ok := store.LastRun(o.fs, cfg)
-	restored := tiered.IsRestored(o.fs, cfg.StorePathRootDir)
+	_, err = o.fs.Stat(filepath.Join(cfg.StorePathRootDir, store.RestoredName))
+	restored := err == nil || tiered.IsRestored(o.fs, cfg.StorePathRootDir)
 	if !ok && !restored && len(d.Log) > 0 {
 		return nil
 	}

@@ -91,7 +91,7 @@ var trees = map[string]tree{
 		"datadir kv repair storetest",
 		"commitlog kv/pebbledb kvqueue migrate/takeover snapshot",
 		"consumequeue index",
-		"batchqueue recovery",
+		"backup batchqueue recovery",
 		".",
 		"tiered/objstore",
 		"compaction light migrate/apachetier tiered tiered/tiertest",
@@ -124,7 +124,7 @@ var trees = map[string]tree{
 	"cli": {
 		imports: foundation +
 			"admin admin/changetable bench broker/* broker/*/* dispatch netio node perf " +
-			"internal/exit internal/output internal/plural store store/compaction store/inspect store/repair store/tiered " +
+			"internal/exit internal/output internal/plural store store/backup store/compaction store/inspect store/repair store/tiered " +
 			"wire wire/client store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"cmdline", "commands doctor dump security", "."},
 	},

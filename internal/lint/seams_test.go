@@ -19,6 +19,7 @@ var directCallers = map[string]string{
 	"broker/front/grpc/commands.go":    "a nonce must not be predictable",
 	"broker/produce/batch.go":          "message ids must differ between runs",
 	"broker/state/statelog/history.go": "histories must differ between brokers",
+	"broker/state/snapshots/server.go": "an instance must differ between runs",
 	"broker/tables/acl/seal.go":        "keys and salts must not be predictable",
 	"store/datadir/lockfile.go":        "the run id must differ between runs",
 	"store/tiered/bucket.go":           "writer ids and epochs must differ between brokers",

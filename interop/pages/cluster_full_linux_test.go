@@ -165,7 +165,7 @@ func restoreTwoNames(h *hosts) {
 	mountFileServer(h, "/mnt/backup")
 	h.sh("mq0", "peregrine produce orders saved -b broker-b")
 	p := h.page("operate/backup-cluster.md")
-	p.runTo("--wait 10m")
+	p.runTo("peregrine backup")
 	p.run(p.next())
 	h.sh("mq0", "peregrine produce orders later -b broker-a; peregrine produce orders later -b broker-b")
 	restoreOneName(h)
@@ -180,19 +180,17 @@ diff <(peregrine consume orders --raw -b broker-b) <(echo saved)`)
 func restoreOneName(h *hosts) {
 	h.sh("mq0", "peregrine topic create newer; peregrine group create newer")
 	for _, name := range secondNodes {
-		h.sh(name, "systemctl stop peregrine")
+		h.sh(name, "systemctl stop peregrine; rm -r /var/lib/peregrine/store")
 	}
 	h.prints("mq0", "peregrine cluster retire broker-b --stopped --yes", "broker-b")
 
 	p := h.page("operate/backup-cluster.md")
-	p.skipTo("restored $store")
+	p.skipTo("peregrine restore")
 	for range 2 { // the steps that restore and start the nodes
 		b := p.next()
 		b.Hosts = secondNodes
 		p.run(b)
 	}
-	h.prints("mq0", `peregrine controller status -a mq0:9878 | grep -cE '^broker-b .* true +0$'`, "3")
-	h.sh("mq0", "peregrine controller elect broker-b 1 -a mq0:9878 --yes")
 	h.sh("mq0", `peregrine health --min-brokers 2 --min-in-sync 3 --wait 1m
 diff <(peregrine consume orders --raw -b broker-a) <(seq -f 'order %g' 100; echo later)
 diff <(peregrine consume orders --raw -b broker-b) <(echo saved)

@@ -157,34 +157,18 @@ func TestPageBackup(t *testing.T) {
 	startBrokerA(h)
 	fillOrders(h, "mq0")
 	p := h.page("operate/backup.md")
-	p.runTo("saved")
+	p.runTo("peregrine backup")
 	p.run(p.next())
 	h.sh("mq0", "peregrine produce orders later; peregrine consume orders --group billing; peregrine topic delete orders --yes")
-	restore := interop.FindBlock(t, "operate/backup.md", "restored").Text
-	h.fails("mq0", restore, "stop peregrine first")
-	p.runTo("restored")
-
-	// A damaged archive leaves the store alone, and a repeated restore keeps each earlier store.
-	const archive = "/mnt/backup/2026-01-31/broker-a.tar"
-	h.sh("mq0", "mv "+archive+" good.tar; touch "+archive)
-	h.fails("mq0", restore, "tar")
-	h.sh("mq0", "mv good.tar "+archive+"; grep -qa later /var/lib/peregrine/store/commitlog/*")
-	awaitNextSuffix(h)
-	h.sh("mq0", restore)
-	awaitNextSuffix(h)
+	restore := interop.FindBlock(t, "operate/backup.md", "peregrine restore").Text
+	h.fails("mq0", restore, "is not empty")
 	p.finish()
-	h.prints("mq0", "ls -d /var/lib/peregrine/store.old-*/commitlog | wc -l", "2\n")
 	requireOrdersAsFilled(h, "mq0")
 
 	// A new machine cannot take the old one's name here, so it advertises its own.
-	h.sh("new", "cp /mnt/backup/2026-01-31/{mq0,new}-etc.tar\n"+restore)
+	h.sh("new", "cp /mnt/backup/peregrine/{mq0,new}-etc.tar\n"+restore)
 	h.sh("new", "echo brokerIP1=new >>/etc/peregrine/broker.conf; systemctl start peregrine; peregrine health --wait 60s")
 	requireOrdersAsFilled(h, "new")
-}
-
-// awaitNextSuffix is needed because only a test restores twice within a second.
-func awaitNextSuffix(h *hosts) {
-	h.sh("mq0", "while [ -e /etc/peregrine.old-$(date +%Y%m%d-%H%M%S) ]; do sleep 0.1; done")
 }
 
 // withoutBrokerB does what the reader of a page does who has only the first broker name.
@@ -217,17 +201,13 @@ echo a-long-password-of-shop | peregrine user create shop`)
 	fillOrders(h, "admin")
 	p := h.page("operate/backup-cluster.md")
 	p.withoutBrokerB()
-	p.runTo("--wait 10m")
+	p.runTo("peregrine backup")
 	p.run(p.next())
 	h.sh("admin", "peregrine produce orders later; peregrine consume orders --group billing; peregrine user delete shop --yes")
 
 	// One machine is replaced, and the others keep their outdated stores.
-	h.sh("mq1", "systemctl stop peregrine; rm -r /var/lib/peregrine/* /etc/peregrine/*")
-	p.runTo("controller elect")
-	h.prints("mq0", "curl -s http://127.0.0.1:10920/readyz", "controller elect")
-	for _, early := range []string{"health", "group why billing", "produce orders early"} {
-		h.fails("admin", "peregrine "+early, "peregrine controller status")
-	}
+	p.run(p.next())
+	h.sh("mq1", "rm -r /var/lib/peregrine/* /etc/peregrine/*")
 	p.finish()
 	requireOrdersAsFilled(h, "admin")
 	h.sh("admin", "peregrine user get shop; peregrine produce orders new")

@@ -17,8 +17,11 @@ import (
 // SizesName is the file that holds the file sizes of a store that was created on a small disk.
 const SizesName = "peregrine.sizes"
 
-// RestoringName is the file that exists until a restore from the tier has finished.
+// RestoringName is the file that exists until a restore has finished.
 const RestoringName = "peregrine.restoring"
+
+// RestoredName is the file that a restore from a backup leaves for the first start.
+const RestoredName = "peregrine.restored"
 
 // Dir is a store directory that this process has locked and marked as in use.
 type Dir struct {

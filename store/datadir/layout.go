@@ -20,6 +20,7 @@ import (
 // Layout describes the contents of a store directory.
 type Layout struct {
 	Crashed       bool   // the abort file exists
+	Restored      bool   // RestoredName exists
 	Run           uint64 // in the lock file, see readRunID
 	ApacheRanLast bool   // the lock file is as Apache RocketMQ writes it
 	Log           []DataFile
@@ -75,6 +76,9 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 		if e.Name == AbortName && !e.Dir {
 			lay.Crashed = true
 		}
+		if e.Name == RestoredName {
+			lay.Restored = true
+		}
 		if e.Name == RestoringName {
 			return nil, base.Refuse(set.Root, "a restore into this directory has not finished; run peregrine restore again")
 		}
@@ -106,7 +110,7 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 
 // warnMissingCheckpoint warns if a log exists but its checkpoint is missing or too short.
 func (lay *Layout) warnMissingCheckpoint(fsys sysio.FS, path string) {
-	if len(lay.Log) == 0 {
+	if len(lay.Log) == 0 || lay.Restored {
 		return
 	}
 	info, err := fsys.Stat(path)

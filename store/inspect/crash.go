@@ -16,7 +16,7 @@ import (
 type LastRun struct {
 	// PowerCut means that it has crashed, and that its unsynced writes may be lost or torn.
 	PowerCut bool
-	// Restored means that the directory comes from a tier, and its first start has not finished.
+	// Restored means that the directory comes from a restore, and its first start has not finished.
 	Restored bool
 }
 

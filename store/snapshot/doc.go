@@ -11,6 +11,7 @@
 //	stream.go   the format in which a master sends a snapshot
 //	stage.go    a snapshot that a replica has received, and its commit
 //	install.go  what the next open of the store does with it
+//	target.go   the empty directory that a restore fills
 //
 // # A replica's steps
 //

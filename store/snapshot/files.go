@@ -32,8 +32,8 @@ const (
 	historyPath   = "config/stateLog.json"
 )
 
-// StateDirs are the directories that hold state files.
-var StateDirs = []string{configDir, namesrvDir, timersDir, compactionDir}
+// stateDirs are the directories that hold state files.
+var stateDirs = []string{configDir, namesrvDir, timersDir, compactionDir}
 
 // tables are the files in config/ that all replicas share. An operator or Apache RocketMQ may keep
 // others there, which describe one node.
@@ -52,7 +52,13 @@ const (
 	ForReplica Purpose = iota
 	// ForTier is for a restore of the same node. It lacks the users, whose file has passwords.
 	ForTier
+	// ForBackup is for any node that takes the place of this one. It is ForReplica and backupFiles.
+	ForBackup
 )
+
+// backupFiles are what a replica has of its own, but a restored broker must get: its name server's
+// settings, the sizes of its files, and the sign that ACL 1.0 has protected the store.
+var backupFiles = []string{namesrvDir + "/kvConfig.json", datadir.SizesName, "config/acl.plain"}
 
 // Accepts reports whether a snapshot may have a file. name is relative to the store directory, with
 // slashes. It is about to be written, so a forged snapshot must not reach any other file.
@@ -64,13 +70,15 @@ func (p Purpose) Accepts(name string) bool {
 	// Accept any file in the state directories. A snapshot that an older version has uploaded to
 	// the tier includes the users' file too.
 	if p == ForTier {
-		return (len(parts) > 1 && slices.Contains(StateDirs, parts[0])) || name == datadir.SizesName
+		return (len(parts) > 1 && slices.Contains(stateDirs, parts[0])) || name == datadir.SizesName
 	}
 
 	// Accept each kind of file at only one depth in the tree. Otherwise a forged snapshot could
 	// have a file whose path is the directory of another file.
 	const fileNameBytesMax = 255 - len(sysio.TempSuffix)
 	switch dir := path.Dir(path.Dir(path.Dir(name))); {
+	case p == ForBackup && slices.Contains(backupFiles, name):
+		return true
 	case slices.ContainsFunc(parts, func(part string) bool { return len(part) > fileNameBytesMax }):
 		return false
 	case dir == format.CompactionLogDirName || dir == format.CompactionQueueDirName:
@@ -86,7 +94,7 @@ func (p Purpose) includes(name string) bool {
 	if strings.HasSuffix(name, sysio.TempSuffix) || strings.HasSuffix(name, ".bak") {
 		return false
 	}
-	return p.Accepts(name) && (p == ForReplica || name != usersPath)
+	return p.Accepts(name) && (p != ForTier || name != usersPath)
 }
 
 // Dirs are directories whose files are valid only together.
@@ -123,7 +131,7 @@ type File struct {
 // EachFile calls visit for the state files. It has those of one directory or copy open at a time.
 func (s Source) EachFile(ctx context.Context, p Purpose, visit func(*File) error) error {
 	dirs := []string{configDir, timersDir}
-	if p == ForTier {
+	if p != ForReplica {
 		dirs = append(dirs, namesrvDir, ".")
 	}
 	for _, dir := range dirs {

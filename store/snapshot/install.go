@@ -45,7 +45,7 @@ func (d Dir) installIfCommitted(env base.Env) (history string, _ error) {
 	if staging, err := d.has(stageName); !staging {
 		return "", err
 	}
-	m, err := d.readStream(manifestName, visitor{})
+	m, err := d.readStream(d.path(stageName, manifestName), visitor{})
 	if err == nil {
 		err = d.checkStaged(m)
 	}

@@ -137,7 +137,7 @@ func TestInstallationIsAtomic(t *testing.T) {
 		stream := masterStream(t)
 
 		uncommitted := crashImages(disk, r, func() {
-			staged, err := d.Stage(bytes.NewReader(stream), nil)
+			staged, err := d.Stage(bytes.NewReader(stream), ForReplica, nil)
 			must(t, err)
 			var got []Queue
 			must(t, staged.EachQueue(func(q Queue) error { got = append(got, q); return nil }))
@@ -197,7 +197,7 @@ func TestDamagedSnapshotIsDiscarded(t *testing.T) {
 		flipped := bytes.Clone(stream)
 		flipped[at] ^= 1
 		for _, damaged := range [][]byte{flipped, stream[:at]} {
-			if _, err := d.Stage(bytes.NewReader(damaged), nil); !errors.Is(err, ErrCorrupt) {
+			if _, err := d.Stage(bytes.NewReader(damaged), ForReplica, nil); !errors.Is(err, ErrCorrupt) {
 				t.Fatalf("damage at %d: %v", at, err)
 			}
 		}
@@ -207,7 +207,7 @@ func TestDamagedSnapshotIsDiscarded(t *testing.T) {
 	}
 
 	for _, lost := range []string{"0", manifestName} {
-		staged, err := d.Stage(bytes.NewReader(stream), nil)
+		staged, err := d.Stage(bytes.NewReader(stream), ForReplica, nil)
 		must(t, err)
 		must(t, staged.Commit())
 		must(t, base.SetLength(disk, d.path(stageName, lost), 3))
@@ -260,11 +260,11 @@ func TestHostileSnapshotIsRefused(t *testing.T) {
 		tombstones = append(tombstones, frame{kindTombstone, name, 0, 0})
 	}
 	for _, frames := range append(hostile, files, tombstones) {
-		if _, err := Verify(streamOf(frames...)); !errors.Is(err, ErrCorrupt) {
+		if _, err := Verify(streamOf(frames...), ForReplica); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%.60q: %v", frames[len(frames)-1].text, err)
 		}
 	}
-	if _, err := Verify(streamOf(file, frame{kindData, "xx", 0, 2}, files[0], tombstones[0])); err != nil {
+	if _, err := Verify(streamOf(file, frame{kindData, "xx", 0, 2}, files[0], tombstones[0]), ForReplica); err != nil {
 		t.Error(err)
 	}
 }
@@ -286,14 +286,14 @@ func FuzzStage(f *testing.F) {
 	f.Add([]byte("raw"), byte(kindFile), "config/topics.json", int64(4), byte(kindData), "data", int32(0), int64(0))
 	f.Add([]byte(nil), byte(kindQueue), "T", int64(4), byte(kindTombstone), "T", int32(1), int64(9))
 	f.Fuzz(func(t *testing.T, raw []byte, kind byte, text string, value int64, kind2 byte, text2 string, id2 int32, value2 int64) {
-		_, _ = Verify(bytes.NewReader(raw))
+		_, _ = Verify(bytes.NewReader(raw), ForReplica)
 		frames := []frame{{kind, text, 0, value}, {kind2, text2, id2, value2}}
-		m, err := Verify(streamOf(frames...))
+		m, err := Verify(streamOf(frames...), ForReplica)
 		if err != nil || slices.ContainsFunc(m.Files, func(e Entry) bool { return e.Size > 1<<20 }) {
 			return // the files are on the heap
 		}
 		disk := diskWith(t, slaveOnly)
-		staged, err := Dir{FS: disk, Root: root}.Stage(streamOf(frames...), nil)
+		staged, err := Dir{FS: disk, Root: root}.Stage(streamOf(frames...), ForReplica, nil)
 		must(t, err)
 		must(t, staged.Commit())
 		_, err = finish(disk, false)

@@ -87,7 +87,7 @@ type stager struct {
 
 // Stage writes a stream to the staging directory, in place of any earlier one. It calls accept with
 // the header, and gives up if that fails. After an error nothing is left.
-func (d Dir) Stage(r io.Reader, accept func(Header) error) (_ *Staged, err error) {
+func (d Dir) Stage(r io.Reader, p Purpose, accept func(Header) error) (_ *Staged, err error) {
 	if err := d.Unstage(); err != nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (d Dir) Stage(r io.Reader, accept func(Header) error) (_ *Staged, err error
 	err = d.writeStream(queuesName, func(w io.Writer) error {
 		queues := NewWriter(w, Header{})
 		s := &stager{dir: d}
-		m, err := decode(r, visitor{header: accept, file: s.begin, data: s.write, queue: queues.Queue})
+		m, err := decode(r, visitor{purpose: p, header: accept, file: s.begin, data: s.write, queue: queues.Queue})
 		staged.Manifest = m
 		return cmp.Or(err, s.finish(), queues.End(0, 0))
 	})
@@ -122,8 +122,8 @@ func (d Dir) writeStream(name string, write func(io.Writer) error) error {
 	})
 }
 
-func (d Dir) readStream(name string, v visitor) (*Manifest, error) {
-	file, err := d.FS.OpenFile(d.path(stageName, name), os.O_RDONLY, 0)
+func (d Dir) readStream(path string, v visitor) (*Manifest, error) {
+	file, err := d.FS.OpenFile(path, os.O_RDONLY, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +171,7 @@ func (d Dir) Unstage() error {
 
 // EachQueue calls visit for the queues of the snapshot, and returns its first error.
 func (s *Staged) EachQueue(visit func(Queue) error) error {
-	_, err := s.dir.readStream(queuesName, visitor{queue: visit})
+	_, err := s.dir.readStream(s.dir.path(stageName, queuesName), visitor{queue: visit})
 	return err
 }
 

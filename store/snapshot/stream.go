@@ -146,10 +146,11 @@ func (s *Writer) End(confirmed, end message.PhyOffset) error {
 
 // visitor gets the parts of a stream as they are verified. Any function may be nil.
 type visitor struct {
-	header func(Header) error
-	file   func(Entry) error
-	data   func(offset int64, content []byte) error
-	queue  func(Queue) error
+	purpose Purpose // which files the stream may have
+	header  func(Header) error
+	file    func(Entry) error
+	data    func(offset int64, content []byte) error
+	queue   func(Queue) error
 }
 
 // decoder reads a stream, which may be hostile.
@@ -173,7 +174,7 @@ type decoder struct {
 }
 
 // Verify reads a whole stream and keeps nothing but its manifest.
-func Verify(r io.Reader) (*Manifest, error) { return decode(r, visitor{}) }
+func Verify(r io.Reader, p Purpose) (*Manifest, error) { return decode(r, visitor{purpose: p}) }
 
 func decode(r io.Reader, v visitor) (*Manifest, error) {
 	d := &decoder{r: r, visit: v, paths: map[string]bool{}, manifest: Manifest{Tombstones: map[string]message.PhyOffset{}}}
@@ -263,7 +264,7 @@ func (d *decoder) takeFile() error {
 	e := Entry{Path: string(d.text), Size: d.value}
 	d.pathBytes += len(e.Path)
 	switch {
-	case !ForReplica.includes(e.Path):
+	case !d.visit.purpose.includes(e.Path):
 		return corrupt("%q is no state file", e.Path)
 	case d.paths[e.Path]:
 		return corrupt("the stream has %q twice", e.Path)

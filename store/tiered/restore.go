@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -17,7 +16,6 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
-	"peregrine/store/format"
 	"peregrine/store/internal/base"
 	files "peregrine/store/snapshot"
 	"peregrine/store/tiered/objstore"
@@ -112,8 +110,8 @@ func IsRestored(fsys sysio.FS, root string) bool {
 // builds queues and index. If Restore is interrupted, no broker starts on the directory, and the
 // next call continues. It changes nothing unless the tier can be read and the directory be used.
 func Restore(ctx context.Context, o Offline) (Restored, error) {
-	r := &restorer{Offline: o, ctx: ctx, root: o.Config.StorePathRootDir, logDirs: o.Config.WritableLogDirs()}
-	marked, err := r.checkEmpty()
+	r := &restorer{Offline: o, ctx: ctx, root: o.Config.StorePathRootDir, target: files.Target{FS: o.FS, Config: o.Config}}
+	marked, err := r.target.CheckEmpty()
 	if err != nil {
 		return Restored{}, err
 	}
@@ -137,13 +135,7 @@ func Restore(ctx context.Context, o Offline) (Restored, error) {
 
 // write fills the directory, once all checks have passed. names are the rounds of the log.
 func (r *restorer) write(names []name) (Restored, error) {
-	if err := base.MakeDir(r.FS, r.root); err != nil {
-		return Restored{}, err
-	}
-
-	// The lock keeps out a broker or a second restore now, and the mark keeps out a broker after a
-	// crash.
-	lock, err := r.FS.Lock(filepath.Join(r.root, datadir.LockName))
+	lock, err := r.target.Lock()
 	if err != nil {
 		return Restored{}, err
 	}
@@ -184,94 +176,33 @@ type restorer struct {
 	Offline
 	*bucket
 	*cut
-	ctx     context.Context
-	root    string
-	logDirs []string // they take the log files in turn
-	newest  message.Millis
-}
-
-func (r *restorer) markPath() string { return filepath.Join(r.root, datadir.RestoringName) }
-
-// checkEmpty accepts a directory that is empty or has the mark of an earlier attempt.
-func (r *restorer) checkEmpty() (marked bool, _ error) {
-	if _, err := r.FS.Stat(r.markPath()); err == nil {
-		return true, nil
-	}
-	for _, dir := range slices.Concat([]string{r.root}, r.Config.LogDirs(), r.Config.DLedgerDirs()) {
-		entries, err := base.ReadDirIfExists(r.FS, dir)
-		if err != nil {
-			return false, err
-		}
-		for _, e := range entries {
-			path := filepath.Join(dir, e.Name)
-
-			// A new file system has lost+found, and a log directory may be a mount point in the
-			// store. The lock and the temporary mark are left by an attempt that crashed before it
-			// was marked.
-			isOfMount := e.Name == "lost+found" || slices.Contains(r.Config.LogDirs(), path)
-			isLeftover := e.Name == datadir.LockName || path == r.markPath()+".tmp"
-			if !isOfMount && !isLeftover {
-				return false, fmt.Errorf("%s is not empty: it has %s; restore into an empty directory", dir, e.Name)
-			}
-		}
-	}
-	return false, nil
+	ctx    context.Context
+	root   string
+	target files.Target
+	newest message.Millis
 }
 
 func (r *restorer) checkSizes(marked bool) error {
-	// If the store chose its own file sizes, the restored file of sizes overrides the
-	// configuration.
-	fitted := slices.ContainsFunc(r.snap.Files, func(f stateFile) bool { return f.Path == sizesName })
-	if size := r.epochs.owner.SegmentBytes; size != r.Config.MappedFileSizeCommitLog && !fitted {
-		return fmt.Errorf("the log was written with mappedFileSizeCommitLog=%d; configure that", size)
+	hasOwnSizes := slices.ContainsFunc(r.snap.Files, func(f stateFile) bool { return f.Path == sizesName })
+	// A resumed restore has used part of the space already, so that is not checked again.
+	if err := r.target.CheckFileSize(r.epochs.owner.SegmentBytes, hasOwnSizes); err != nil || marked {
+		return err
 	}
-	for _, dir := range r.logDirs {
-		// A resumed restore has used part of the space already, so it is not checked again. For a
-		// directory that does not exist yet, the nearest one that does is asked.
-		for ; !marked; dir = filepath.Dir(dir) {
-			usage, err := r.FS.DiskUsage(dir)
-			if needed := (r.last.To - r.begin) / int64(len(r.logDirs)); err == nil && usage.Usable < needed {
-				return fmt.Errorf("the log needs %d MiB, but %s has %d MiB free; use a larger disk", needed>>20, dir, usage.Usable>>20)
-			}
-			if !errors.Is(err, fs.ErrNotExist) || dir == filepath.Dir(dir) {
-				break
-			}
-		}
-	}
-	return nil
+	return files.CheckRoom(r.FS, r.last.To-r.begin, r.Config.WritableLogDirs()...)
 }
 
-// mark writes the file that keeps a broker from starting in the directory until the restore is
-// complete. If an interrupted restore has written another state of the tier there, mark first
-// removes those files.
+// mark names the round that is being restored in the target's mark.
 func (r *restorer) mark() error {
 	text := r.last.in(kindRound) + "\n"
 
-	// The mark file names the round that is being restored. If an earlier attempt has restored
-	// another round, delete its files first and change the mark only then, so that a crash cannot
-	// leave a mixture of both.
-	if old, err := sysio.ReadFile(r.FS, r.markPath()); err == nil && string(old) != text {
-		for _, dir := range r.logDirs {
-			// Remove the files and not the directory itself, which may be a mount point.
-			entries, listErr := base.ReadDirIfExists(r.FS, dir)
-			err = cmp.Or(err, listErr)
-			for _, f := range entries {
-				if !f.Dir {
-					err = cmp.Or(err, r.FS.Remove(filepath.Join(dir, f.Name)), r.FS.SyncDir(dir))
-				}
-			}
-		}
-		for _, dir := range files.StateDirs {
-			err = cmp.Or(err, base.RemoveAll(r.FS, filepath.Join(r.root, dir)))
-		}
-		if err != nil {
+	// If an earlier attempt has restored something else, delete its files first and change the mark
+	// only then, so that a crash cannot leave a mixture of both.
+	if old, err := sysio.ReadFile(r.FS, r.target.MarkPath()); err == nil && string(old) != text {
+		if err := r.target.Clear(); err != nil {
 			return err
 		}
 	}
-	if err := sysio.AtomicWriteFile(r.FS, r.markPath(), []byte(text), false); err != nil {
-		return err
-	}
-	return base.MakeDir(r.FS, r.logDirs[0])
+	return r.target.Mark(text)
 }
 
 func (r *restorer) writeLog(names []name) error {
@@ -282,7 +213,7 @@ func (r *restorer) writeLog(names []name) error {
 		for n < len(names) && names[n].From < start+size {
 			n++
 		}
-		path := format.DataPath(r.logDirs[start/size%int64(len(r.logDirs))], start)
+		path := r.target.LogPath(start, size)
 
 		// Skip a file that exists: it is complete, and from an earlier attempt at the same round.
 		// The last file is written regardless, because that is how the time of the newest record is
@@ -445,8 +376,7 @@ func (r *restorer) writeFile(f stateFile) error {
 	})
 }
 
-// finish makes the directory look like that of a crashed broker, so that the first start builds the
-// queues from the log. It then removes the file that marks the restore as incomplete.
+// finish writes the tombstones and the local state of the tier, and completes the restore.
 func (r *restorer) finish(st *state) error {
 	deleted := map[string]message.PhyOffset{}
 	maps.Copy(deleted, r.snap.Deleted)
@@ -481,20 +411,12 @@ func (r *restorer) finish(st *state) error {
 		return r.describe(err)
 	}
 
-	// The abort file makes the first start run crash recovery, which builds the queues.
-	contents := map[string][]byte{
-		datadir.AbortName:      []byte("0"),
-		datadir.TombstonesName: append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...),
-	}
-	for name, content := range contents {
-		if err := sysio.AtomicWriteFile(r.FS, filepath.Join(r.root, name), content, false); err != nil {
-			return err
-		}
+	tombstones := append([]byte(datadir.TombstonesChecksum(lines)+"\n"), lines...)
+	if err := sysio.AtomicWriteFile(r.FS, filepath.Join(r.root, datadir.TombstonesName), tombstones, false); err != nil {
+		return err
 	}
 	if err := writeState(r.FS, r.root, encodeDocument(st)); err != nil {
 		return err
 	}
-
-	// The mark goes last, when everything else is durable.
-	return cmp.Or(r.FS.Remove(r.markPath()), r.FS.SyncDir(r.root))
+	return r.target.Finish()
 }

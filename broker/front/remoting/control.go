@@ -169,6 +169,7 @@ type controlCall struct {
 	mayAwaitTier bool
 
 	reply    wire.Reply
+	lent     *buffer.Buffer       // see processor.Request.Lent
 	response *buffer.Buffer       // set in place of reply by sends, which encode their own responses
 	end      func(*buffer.Buffer) // set if the request is completed asynchronously
 	fetched  <-chan struct{}      // set if it waits for the tier, and is then served again
@@ -262,6 +263,7 @@ func (c *controlCall) process(from sender) {
 	since := c.queued
 	request := c.newRequest(code, from, since)
 	c.reply = process(request)
+	c.lent = request.Lent
 	c.conn.Slow(request.Delay)
 	if request.Fetched != nil && c.mayAwaitTier {
 		c.fetched = request.Fetched
@@ -313,6 +315,7 @@ func (c *controlCall) respondLater() func(*buffer.Buffer) {
 
 // finish responds, unless the request waits for the tier or has become asynchronous.
 func (c *controlCall) finish() frontend.Outcome {
+	defer buffer.Put(c.lent)
 	c.conn.server.front.Throttled(c.reply.Cause, c.reply.Remark)
 	if c.fetched != nil {
 		return frontend.Outcome{Next: frontend.AwaitsTier, Fetched: c.fetched}

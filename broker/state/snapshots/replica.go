@@ -36,7 +36,7 @@ type Replica struct {
 
 // OpenReplica reads whether an earlier run has left the store incomplete.
 func OpenReplica(o Options) (*Replica, error) {
-	r := &Replica{Options: o, dir: snapshot.Dir{FS: o.Files.FS, Root: o.Files.Root}, opened: time.Now()}
+	r := &Replica{Options: o, dir: o.storeDir(), opened: time.Now()}
 	incomplete, err := r.dir.Incomplete()
 	r.incomplete.Store(incomplete)
 	r.retainFrom.Store(int64(store.Unlimited))
@@ -95,7 +95,7 @@ func (r *Replica) Fetch(ctx context.Context, m Master, history string) (err erro
 			err = errors.Join(err, r.dir.Unstage())
 		}
 	}()
-	staged, err := r.dir.Stage(r.open(ctx, m), func(h snapshot.Header) error {
+	staged, err := r.dir.Stage(r.open(ctx, m), snapshot.ForReplica, func(h snapshot.Header) error {
 		r.retainFrom.Store(int64(h.From))
 		return r.checkStart(h)
 	})
@@ -105,7 +105,7 @@ func (r *Replica) Fetch(ctx context.Context, m Master, history string) (err erro
 	if err := r.awaitLog(ctx, staged.Manifest); err != nil {
 		return err
 	}
-	if err := r.continueQueues(ctx, staged); err != nil {
+	if err := r.continueQueues(ctx, staged.EachQueue); err != nil {
 		return err
 	}
 	// Check the start of the log again, since retention may have been deleting files during the
@@ -148,14 +148,14 @@ func (r *Replica) awaitLog(ctx context.Context, m *snapshot.Manifest) error {
 
 // continueQueues gives the queues that have no record in this log their next offsets. Those follow
 // from the master's log alone, so they are right even if the snapshot is never installed.
-func (r *Replica) continueQueues(ctx context.Context, staged *snapshot.Staged) error {
+func (o Options) continueQueues(ctx context.Context, eachQueue func(func(snapshot.Queue) error) error) error {
 	lights := map[string]message.QueueOffset{}
-	err := staged.EachQueue(func(q snapshot.Queue) error {
+	err := eachQueue(func(q snapshot.Queue) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
 		if !q.Light {
-			_, err := r.Store.ContinueQueue(q.Topic, q.ID, q.Next)
+			_, err := o.Store.ContinueQueue(q.Topic, q.ID, q.Next)
 			return err
 		}
 		lights[q.Topic] = q.Next
@@ -163,12 +163,12 @@ func (r *Replica) continueQueues(ctx context.Context, staged *snapshot.Staged) e
 			return nil
 		}
 		defer clear(lights)
-		return r.Light.Continue(lights)
+		return o.Light.Continue(lights)
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(r.Light.Continue(lights), r.Light.Flush(), r.Store.FlushQueues(0))
+	return errors.Join(o.Light.Continue(lights), o.Light.Flush(), o.Store.FlushQueues(0))
 }
 
 // Discard makes the next open of the store delete the log, because m cannot continue it. The
@@ -178,7 +178,7 @@ func (r *Replica) Discard(ctx context.Context, m Master) error {
 	if err := r.MarkIncomplete(); err != nil {
 		return err
 	}
-	if _, err := snapshot.Verify(r.open(ctx, m)); err != nil {
+	if _, err := snapshot.Verify(r.open(ctx, m), snapshot.ForReplica); err != nil {
 		r.countFailure(ctx)
 		return err
 	}

@@ -3,6 +3,7 @@
 //
 //	server.go   a master streams its state, in the responses to GET_SNAPSHOT
 //	replica.go  a slave fetches and commits it, and knows whether it lacks any
+//	backup.go   any replica gives a backup its snapshot and its log
 //
 // A master keeps no snapshot. It reads its files while a slave asks for them, so sends go on, and a
 // session costs a few chunks of memory and the descriptors of one directory.
@@ -10,6 +11,7 @@ package snapshots
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -44,10 +46,13 @@ type Options struct {
 	Logger *slog.Logger
 }
 
+func (o Options) storeDir() snapshot.Dir { return snapshot.Dir{FS: o.Files.FS, Root: o.Files.Root} }
+
 // Server sends snapshots. It has a goroutine for each, and is safe for concurrent use.
 type Server struct {
 	Options
-	loops *loop.Group
+	loops    *loop.Group
+	instance string // see wire.ReadLogResponseHeader
 
 	mu       sync.Mutex // guards sessions; leaf
 	sessions map[clients.ConnID]*session
@@ -55,11 +60,12 @@ type Server struct {
 
 // session is one snapshot on its way to one connection.
 type session struct {
-	ctx    context.Context
-	cancel context.CancelFunc
-	chunks chan chunk
-	filled []byte // the next chunk; owned by the session's goroutine
-	next   int64  // the expected sequence number; the requests of a connection run in order
+	ctx     context.Context
+	cancel  context.CancelFunc
+	purpose snapshot.Purpose
+	chunks  chan chunk
+	filled  []byte // the next chunk; owned by the session's goroutine
+	next    int64  // the expected sequence number; the requests of a connection run in order
 }
 
 // chunk is a part of the stream, or the error that ends it.
@@ -71,19 +77,19 @@ type chunk struct {
 
 // NewServer returns a Server. Call Stop when no more requests arrive.
 func NewServer(o Options) *Server {
-	return &Server{Options: o, loops: loop.NewGroup(context.Background()), sessions: map[clients.ConnID]*session{}}
+	return &Server{Options: o, loops: loop.NewGroup(context.Background()), instance: rand.Text(), sessions: map[clients.ConnID]*session{}}
 }
 
 // Stop ends all sessions.
 func (s *Server) Stop() { s.loops.Stop() }
 
-var errNoSession = errors.New("the transfer of the master's state snapshot has expired or lost a request; the slave must begin again")
+var errNoSession = errors.New("the transfer of the state snapshot has expired or lost a request, and must begin again")
 
 // Read returns the next part of the snapshot for a connection, which is empty if it is not ready
 // yet. sequence counts the connection's requests, and 0 begins a new snapshot. closed ends with the
 // connection. The caller owns data.
-func (s *Server) Read(closed context.Context, conn clients.ConnID, sequence int64) (data []byte, last bool, err error) {
-	c, err := s.session(closed, conn, sequence)
+func (s *Server) Read(closed context.Context, conn clients.ConnID, p snapshot.Purpose, sequence int64) (data []byte, last bool, _ error) {
+	c, err := s.session(closed, conn, p, sequence)
 	if err != nil {
 		return nil, false, err
 	}
@@ -98,7 +104,7 @@ func (s *Server) Read(closed context.Context, conn clients.ConnID, sequence int6
 	}
 }
 
-func (s *Server) session(closed context.Context, conn clients.ConnID, sequence int64) (*session, error) {
+func (s *Server) session(closed context.Context, conn clients.ConnID, p snapshot.Purpose, sequence int64) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := s.sessions[conn]
@@ -113,9 +119,9 @@ func (s *Server) session(closed context.Context, conn clients.ConnID, sequence i
 	case sequence != 0 || s.loops.Stopping():
 		return nil, errNoSession
 	case len(s.sessions) >= sessionsMax:
-		return nil, fmt.Errorf("this master is already sending its topics, groups and offsets to %d replicas; try again later", sessionsMax)
+		return nil, fmt.Errorf("this broker is already sending %d snapshots of its state; try again later", sessionsMax)
 	}
-	c = &session{chunks: make(chan chunk)}
+	c = &session{purpose: p, chunks: make(chan chunk)}
 	c.ctx, c.cancel = context.WithCancel(s.loops.Context())
 	s.sessions[conn] = c
 	s.loops.Go(func(context.Context) {
@@ -180,7 +186,7 @@ func (s *Server) write(c *session) error {
 	header.From = max(min(dispatched, s.Store.RetainedFrom()), s.Store.MinPhy())
 
 	w := snapshot.NewWriter(c, header)
-	if err := s.Files.EachFile(c.ctx, snapshot.ForReplica, w.File); err != nil {
+	if err := s.Files.EachFile(c.ctx, c.purpose, w.File); err != nil {
 		return err
 	}
 	if err := s.writeQueues(w); err != nil {

@@ -42,6 +42,7 @@ import (
 	"peregrine/broker/transaction"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/buffer"
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
@@ -161,6 +162,9 @@ type Request struct {
 	Fetched <-chan struct{}
 	// Delay is set by a processor whose client is over its quota, and is to be slowed for so long.
 	Delay time.Duration
+	// Lent is set by a processor whose reply has its body in a pooled buffer. The buffer goes back
+	// to the pool when the reply has been encoded.
+	Lent *buffer.Buffer
 
 	hasHidden bool // see hides
 }
@@ -357,6 +361,8 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestGetBrokerHAStatus:                    s.haStatus,
 		wire.RequestGetBrokerEpochCache:                  s.epochCache,
 		wire.RequestGetSnapshot:                          typed(s.snapshot),
+		wire.RequestGetBackupSnapshot:                    typed(s.backupSnapshot),
+		wire.RequestReadLog:                              typed(s.readLog),
 		wire.RequestUpdateQuota:                          typed(s.updateQuota),
 		wire.RequestListQuotas:                           s.listQuotas,
 		wire.RequestGetConsoleView:                       typed(s.consoleView),

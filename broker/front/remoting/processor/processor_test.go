@@ -43,6 +43,9 @@ func TestEveryCodeSurvivesNonsense(t *testing.T) {
 		`{"topicConfigList":[{}]}`, `{"groupConfigList":[null]}`}
 	// It reads neither header nor body, and would wait for timers that the fixture does not run.
 	delete(b.processors, wire.RequestGetBacklog)
+	// These need the files of a whole broker. TestEveryCodeWithstandsExtremeInput covers them.
+	delete(b.processors, wire.RequestGetBackupSnapshot)
+	delete(b.processors, wire.RequestReadLog)
 	for code := range b.processors {
 		for _, body := range bodies {
 			for _, ext := range [][]string{nil, {"topic", "", "group", "", "consumerGroup", "", "queueId", "-1", "timestamp", "-1"},

@@ -4,6 +4,9 @@ import (
 	"math"
 
 	"peregrine/broker/replica/ha"
+	"peregrine/internal/buffer"
+	"peregrine/internal/message"
+	"peregrine/store/snapshot"
 	"peregrine/wire"
 )
 
@@ -94,11 +97,39 @@ func (s *service) snapshot(r *Request, h wire.GetSnapshotRequestHeader) wire.Rep
 	if s.Replication.Status().Master == nil {
 		return failure(wire.ResponseSlaveNotAvailable, "this broker is not the master, and only a master has snapshots")
 	}
-	data, last, err := s.Snapshots.Read(r.Context, r.Conn, h.Sequence)
+	return s.readSnapshot(r, snapshot.ForReplica, h)
+}
+
+func (s *service) backupSnapshot(r *Request, h wire.GetSnapshotRequestHeader) wire.Reply {
+	if err := s.Snapshots.CheckBackup(); err != nil {
+		return failure(wire.ResponseSystemError, err.Error())
+	}
+	return s.readSnapshot(r, snapshot.ForBackup, h)
+}
+
+func (s *service) readSnapshot(r *Request, p snapshot.Purpose, h wire.GetSnapshotRequestHeader) wire.Reply {
+	data, last, err := s.Snapshots.Read(r.Context, r.Conn, p, h.Sequence)
 	if err != nil {
 		return failure(wire.ResponseSystemError, err.Error())
 	}
 	return success(wire.GetSnapshotResponseHeader{Last: last}, data)
+}
+
+// logBytesMax bounds the body of a response to READ_LOG.
+const logBytesMax = 1 << 20
+
+func (s *service) readLog(r *Request, h wire.ReadLogRequestHeader) wire.Reply {
+	if err := s.Snapshots.CheckBackup(); err != nil {
+		return failure(wire.ResponseSystemError, err.Error())
+	}
+	// A new buffer for each request would keep the garbage collector running, which delays sends.
+	size := int(min(max(h.MaxBytes, 0), logBytesMax))
+	r.Lent = buffer.Get(size)
+	extent, data, err := s.Snapshots.ReadLog(r.Lent.B, message.PhyOffset(h.Offset), size)
+	if err != nil {
+		return failure(wire.ResponseSystemError, "reading the commit log failed: "+err.Error())
+	}
+	return success(extent, data)
 }
 
 func (s *service) drain(_ *Request, h wire.DrainBrokerRequestHeader) wire.Reply {

@@ -1,0 +1,71 @@
+package cli
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"peregrine/internal/exit"
+)
+
+// expectCommand runs a command, and fails unless its output has each text.
+func expectCommand(t *testing.T, line string, code int, texts ...string) {
+	t.Helper()
+	var output strings.Builder
+	got := Main("v9.9.9", strings.Fields(line), &output, &output)
+	for _, text := range texts {
+		if got != code || !strings.Contains(output.String(), text) {
+			t.Fatalf("%s: exit code %d, want %d and %q:\n%s", line, got, code, text, &output)
+		}
+	}
+}
+
+const testSizes = " mappedFileSizeCommitLog=16777216 brokerName=broker-a"
+
+func TestBackupAndRestore(t *testing.T) {
+	t.Parallel()
+	s, dir, store := startServer(t), filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "store")
+	at := " -n " + s.nameServer
+	expectCommand(t, "produce orders saved"+at, exit.OK, "")
+	expectCommand(t, "backup "+dir+at, exit.OK, "broker-a  "+s.addr)
+	expectCommand(t, "backup --rate unlimited --json "+dir+at, exit.OK, `"broker":"broker-a"`, `"hasTier":false`)
+	expectCommand(t, "backup --rate 50 "+dir+at, exit.Usage, "at least 1MiB")
+	s.check(filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
+		info, err := os.Stat(path)
+		if err == nil && info.Size() > 0 && info.Mode()&0o077 != 0 {
+			t.Errorf("%s has the mode %v", path, info.Mode())
+		}
+		return err
+	}))
+
+	restore := "restore --from " + dir + " --store " + store
+	expectCommand(t, restore+" brokerName=broker-b", exit.Store, "only of broker-a", "--from "+filepath.Join(dir, "broker-a"))
+	expectCommand(t, restore+" brokerName=broker-a", exit.Store, "mappedFileSizeCommitLog=16777216")
+	expectCommand(t, "restore --from= peregrine.tier=/tier", exit.Usage, "--from is empty")
+	expectCommand(t, restore+testSizes, exit.OK, "restored "+store+": broker broker-a as of")
+	expectCommand(t, restore+testSizes, exit.Store, "is not empty")
+	expectCommand(t, "dump --verify --store "+store, exit.OK, "0 findings")
+	restored := startServerIn(t, store)
+	expectCommand(t, "consume orders --from beginning --count 1 -n "+restored.nameServer, exit.OK, "saved")
+
+	other := startServer(t, "brokerName=broker-b")
+	expectCommand(t, "produce orders other -n "+other.nameServer, exit.OK, "")
+	expectCommand(t, "backup "+dir+" -n "+other.nameServer, exit.Failed, "the backup of broker-a, which is not a broker of this cluster")
+	if entries, _ := os.ReadDir(dir); len(entries) != 1 {
+		t.Errorf("the directory has %v", entries)
+	}
+
+	// A broker name that has been saved before, and is now down, does not keep out the others.
+	s.check(os.CopyFS(filepath.Join(dir, "broker-b"), os.DirFS(filepath.Join(dir, "broker-a"))))
+	expectCommand(t, "backup "+dir+at, exit.Failed, "broker-a  "+s.addr, "broker-b was not saved, because it is down")
+}
+
+func TestBackupSaysThatItLacksTheTier(t *testing.T) {
+	t.Parallel()
+	s, dir := startServer(t, "peregrine.tier="+t.TempDir()), t.TempDir()
+	expectCommand(t, "produce orders saved -n "+s.nameServer, exit.OK, "")
+	expectCommand(t, "backup "+dir+" -n "+s.nameServer, exit.OK, "does not have the messages that are only in its tier")
+	expectCommand(t, "restore --from "+dir+" --store "+t.TempDir()+testSizes, exit.OK, "only in the tier are not in the backup")
+}

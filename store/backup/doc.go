@@ -1,0 +1,37 @@
+// Package backup copies a running broker into a directory, and restores a store from there.
+//
+//	format.go   the files of a backup, and how they are checked
+//	save.go     one run of a backup
+//	transfer.go the part of a run that reads from one replica
+//	restore.go  a store from a backup
+//
+// A backup is what a new replica gets: a snapshot of the state files, and the log up to the end of
+// that snapshot; see package snapshot. The queues and the key index are left out, because the first
+// start of the restored broker builds them from the log.
+//
+// # Files
+//
+// The directory has one subdirectory for each broker name, with these files:
+//
+//	backup.json           the manifest, which lists the other files of the backup
+//	snapshot-TIME         the stream of the snapshot
+//	log-START-END-CRC     a piece: the log from START to END, within one log file
+//
+// No file is ever changed. A run adds files, replaces the manifest with one rename, and only then
+// deletes the files that the new manifest does not list. So the previous backup stays whole until
+// the new backup is, and the next run finds the pieces of a run that was interrupted.
+//
+// # A run
+//
+//  1. It asks the master for the end of its log, and chooses a replica that has the same bytes
+//     there. That replica has every message that was acknowledged before the run.
+//  2. It copies the log, from the newest file to the oldest. Retention is not held up, and so may
+//     delete old files meanwhile. In this order, that only ends the step early.
+//  3. It copies a snapshot. The snapshot comes after the long step, because its pending messages
+//     and consumer offsets need the log as it is at that time.
+//  4. It copies what the log has gained, up to the end of the snapshot.
+//
+// A piece that the directory already has is kept if the replica has the same last record. A
+// failover or a power cut can give the offsets of that piece to other records, and then it is
+// copied again.
+package backup
