@@ -194,7 +194,7 @@ integration: require-integration quick-build
 	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) \
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
 
-# Go 1.26 can crash here with a SIGSEGV inside the race detector, with "synctest bubble" in the first lines of the trace. All timers of
+# Go can crash here with a SIGSEGV inside the race detector, with "synctest bubble" in the first lines of the trace. All timers of
 # a bubble share one context of the detector, and two threads use that context at once if both set a timer that is already due. That
 # is rare, and says nothing about the code under test, so run the target again. One processor avoids it, but hides interleavings.
 race:

@@ -146,7 +146,7 @@ func TestPageJavaTest(t *testing.T) {
 	interop.Must(t, interop.RunProgram(dir, "cp", "peregrine/examples/java/pom.xml", "shop/"))
 	// Many of RocketMQ's users still compile for Java 8, and the extension is copied into their
 	// code.
-	interop.Must(t, interop.RunProgram(dir, "sed", "-i", "s/compiler.release>11/compiler.release>8/", "shop/pom.xml"))
+	interop.Must(t, interop.RunProgram(dir, "sed", "-i", "s/compiler.release>25/compiler.release>8/", "shop/pom.xml"))
 	class := interop.FindBlock(t, name, "new PeregrineExtension").Text
 	interop.Must(t, os.WriteFile(filepath.Join(dir, "shop", "src", "test", "java", "CheckoutTest.java"), []byte(class), 0o644))
 	followInProject(t, name, filepath.Join(dir, "shop"))
