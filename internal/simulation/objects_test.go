@@ -85,7 +85,6 @@ func (s s3Service) get(w http.ResponseWriter, r *http.Request, name string) erro
 func (s s3Service) list(w http.ResponseWriter, r *http.Request) error {
 	type content struct {
 		Key          string
-		Size         int64
 		LastModified time.Time
 	}
 	var result struct {
@@ -98,7 +97,8 @@ func (s s3Service) list(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	for _, o := range objects {
-		result.Contents = append(result.Contents, content{keyPrefix + o.Name, o.Size, o.Modified})
+		modified, _ := o.Modified(r.Context()) // it is in memory
+		result.Contents = append(result.Contents, content{keyPrefix + o.Name, modified})
 	}
 	return xml.NewEncoder(w).Encode(result)
 }

@@ -37,6 +37,9 @@ type FS interface {
 	// ReadDir returns the entries of a directory, sorted by name. An entry that vanishes during the
 	// call is left out.
 	ReadDir(path string) ([]Info, error)
+	// ReadDirNames returns the sorted names in a directory. Unlike ReadDir, it needs no stat for
+	// each entry.
+	ReadDirNames(path string) ([]string, error)
 	// Stat follows symbolic links.
 	Stat(path string) (Info, error)
 	// CopyPermissions copies the mode of from to to, and owner and group if the process may set

@@ -110,6 +110,14 @@ func (b *bucket) delete(ctx context.Context, object string) error {
 	return b.call(ctx, opDelete, object, listTimeout, func(ctx context.Context) error { return b.objects.Delete(ctx, object) })
 }
 
+// isOlderThan reports whether a listed object still exists and has reached an age.
+func (b *bucket) isOlderThan(ctx context.Context, o objstore.Object, age time.Duration) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	modified, err := o.Modified(ctx)
+	return err == nil && time.Since(modified) >= age, sysio.IgnoreMissing(err)
+}
+
 // each calls visit for the objects of a kind, in the order of their names, beginning with the stamp
 // from. It ignores objects whose names peregrine cannot have written.
 func (b *bucket) each(ctx context.Context, kind string, from stamp, visit func(o objstore.Object, n name, temporary bool) error) error {

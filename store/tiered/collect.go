@@ -150,10 +150,11 @@ func (s *Service) collect(epoch int64, u *usage) error {
 			// still belong to a Put in progress, or to a writer that began after h was read, so it
 			// is deleted only when it is old. A state object is never an orphan because of its
 			// epoch, since later epochs reuse chunks.
-			orphan := temporary || (kind != kindState && !h.counts(n.stamp))
-			isRecentOrphan := orphan && time.Since(o.Modified) < orphanKept
-			isNeeded := !orphan && u.needs(kind, n)
-			if isRecentOrphan || isNeeded {
+			if temporary || (kind != kindState && !h.counts(n.stamp)) {
+				if isOld, err := s.isOlderThan(s.ctx, o, orphanKept); !isOld {
+					return err
+				}
+			} else if u.needs(kind, n) {
 				return nil
 			}
 

@@ -438,6 +438,15 @@ func (x *FS) ReadDir(path string) ([]sysio.Info, error) {
 	return infos, call.end(pathError("readdir", path, err))
 }
 
+// ReadDirNames implements FS.
+func (x *FS) ReadDirNames(path string) (names []string, _ error) {
+	infos, err := x.ReadDir(path)
+	for _, info := range infos {
+		names = append(names, info.Name)
+	}
+	return names, err
+}
+
 func (x *FS) readDir(path string, call *faultCall) ([]sysio.Info, error) {
 	if err := call.err(); err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"time"
 
 	"peregrine/internal/sysio"
 	"peregrine/store/internal/base"
@@ -138,13 +139,15 @@ func (d *dir) Get(ctx context.Context, name string, offset, n int64) ([]byte, er
 	})
 }
 
+// List reads only the names. On a network file system each stat can be a round trip, and a tier has
+// so many files that a stat of each would outlast the caller's timeout.
 func (d *dir) List(ctx context.Context, kind, after string) ([]Object, bool, error) {
 	objects, err := within(ctx, d, func() (objects []Object, err error) {
 		path := filepath.Join(d.root, kind)
-		entries, err := base.ReadDirIfExists(d.fs, path)
-		for _, e := range entries {
-			if name := kind + "/" + e.Name; name > after && !e.Dir {
-				objects = append(objects, Object{name, e.Size, e.ModTime})
+		files, err := d.fs.ReadDirNames(path)
+		for _, file := range files {
+			if name := kind + "/" + file; name > after {
+				objects = append(objects, Object{name, func(ctx context.Context) (time.Time, error) { return d.modified(ctx, name) }})
 			}
 		}
 		if len(objects) > 0 {
@@ -152,9 +155,14 @@ func (d *dir) List(ctx context.Context, kind, after string) ([]Object, bool, err
 			// it now, so that no object in this listing can vanish in a power cut.
 			_ = d.fs.SyncDir(path) // fails on a read-only mount
 		}
-		return objects, err
+		return objects, sysio.IgnoreMissing(err)
 	})
 	return objects, false, err
+}
+
+func (d *dir) modified(ctx context.Context, name string) (time.Time, error) {
+	info, err := within(ctx, d, func() (sysio.Info, error) { return d.fs.Stat(filepath.Join(d.root, name)) })
+	return info.ModTime, err
 }
 
 func (d *dir) Delete(ctx context.Context, name string) error {

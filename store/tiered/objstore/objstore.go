@@ -27,9 +27,15 @@ type Store interface {
 
 // Object is an element of a listing.
 type Object struct {
-	Name     string
-	Size     int64
-	Modified time.Time
+	Name string
+	// Modified returns when the object was written, which may cost a request. The error matches
+	// fs.ErrNotExist if the object has gone since the listing.
+	Modified func(context.Context) (time.Time, error)
+}
+
+// Listed returns an Object whose time has come with the listing.
+func Listed(name string, modified time.Time) Object {
+	return Object{name, func(context.Context) (time.Time, error) { return modified, nil }}
 }
 
 // Open returns the store that peregrine.tier names, without contacting it.

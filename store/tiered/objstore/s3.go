@@ -131,7 +131,7 @@ func (s *s3) List(ctx context.Context, kind, after string) (objects []Object, mo
 
 		// A deeper key may be that of another broker, whose prefix lies below this one.
 		if name := strings.TrimPrefix(info.Key, s.prefix); name > after && path.Dir(name) == kind {
-			objects = append(objects, Object{name, info.Size, info.LastModified})
+			objects = append(objects, Listed(name, info.LastModified))
 		}
 		if len(objects) == pageObjects {
 			// The iterator would go on by itself, but the caller's timeout is for one page.

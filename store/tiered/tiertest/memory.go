@@ -60,7 +60,7 @@ func (m *memory) List(ctx context.Context, kind, after string) (objects []objsto
 	prefix := kind + "/"
 	for name, o := range m.objects {
 		if name > after && strings.HasPrefix(name, prefix) {
-			objects = append(objects, objstore.Object{Name: name, Size: int64(len(o.data)), Modified: o.modified})
+			objects = append(objects, objstore.Listed(name, o.modified))
 		}
 	}
 	slices.SortFunc(objects, func(a, b objstore.Object) int { return strings.Compare(a.Name, b.Name) })
