@@ -1,16 +1,19 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"strings"
 	"time"
 
 	"peregrine/store/tiered"
+	"peregrine/store/tiered/objstore"
 )
 
 const tierTimeout = 15 * time.Second
 
-// checkTier reports whether the tier can be read and belongs to this broker, or whether the
+// checkTier reports whether the tier can be used and belongs to this broker, or whether the
 // store cannot start without it.
 func (d *doctor) checkTier() {
 	if d.cfg.Tier == "" {
@@ -23,7 +26,7 @@ func (d *doctor) checkTier() {
 	defer cancel()
 	text, err := tiered.Describe(ctx, tiered.Offline{FS: d.fs, Config: d.cfg})
 	if err == nil {
-		err = tiered.CheckWritable(d.cfg)
+		err = cmp.Or(tiered.CheckWritable(d.cfg), tiered.Probe(ctx, d.fs, d.cfg))
 	}
 	if err != nil {
 		d.failTier(err)
@@ -34,5 +37,9 @@ func (d *doctor) checkTier() {
 
 func (d *doctor) failTier(err error) {
 	problem, fix, _ := strings.Cut(err.Error(), "; ")
-	d.add("tier", fail, problem, fix)
+	verdict := fail
+	if errors.Is(err, objstore.ErrVersionKept) {
+		verdict = warn
+	}
+	d.add("tier", verdict, problem, fix)
 }

@@ -53,7 +53,8 @@ type PeregrineConfig struct {
 
 	Tier             string `key:"peregrine.tier" default:"" important:"yes" doc:"tiered storage: directory or s3://BUCKET/PREFIX that keeps a copy of the commit log and older messages"`
 	TierEndpoint     string `key:"peregrine.tierEndpoint" default:"" doc:"URL of the S3 service, such as http://HOST:PORT; default: Amazon S3"`
-	TierRegion       string `key:"peregrine.tierRegion" default:"" doc:"region of the bucket; default: ask the service"`
+	TierRegion       string `key:"peregrine.tierRegion" default:"" doc:"region of the bucket; default: AWS_REGION for Amazon S3, or else ask the service"`
+	TierAddressing   string `key:"peregrine.tierAddressing" default:"auto" values:"auto|host|path" doc:"where requests to S3 name the bucket; auto: by the endpoint's domain"`
 	TierReservedTime int64  `key:"peregrine.tierReservedTime" default:"72" unit:"h" range:"1..2097152" doc:"how long tiered storage keeps messages, unless their topic has reserve.time"`
 	TierIntervalMs   int64  `key:"peregrine.tierIntervalMs" default:"60000" unit:"ms" range:"10..3600000" doc:"interval between uploads of the newest messages and the state files"`
 	TierCompression  string `key:"peregrine.tierCompression" default:"none" values:"none|zstd" doc:"compression of the messages in tiered storage"`

@@ -28,8 +28,8 @@ func (l *loader) checkTier(c *Config) {
 			l.failKey("peregrine.tier", c, "expected a directory outside storePathRootDir, best on another disk")
 		}
 	}
-	for _, key := range []string{"peregrine.tierEndpoint", "peregrine.tierRegion"} {
-		if !isBucket && l.setting(key, c).Value != "" {
+	for _, key := range []string{"peregrine.tierEndpoint", "peregrine.tierRegion", "peregrine.tierAddressing"} {
+		if value := l.setting(key, c).Value; !isBucket && value != "" && value != "auto" {
 			l.failKey(key, c, "this key applies only with peregrine.tier=s3://BUCKET/PREFIX; set that, or remove this key")
 		}
 	}

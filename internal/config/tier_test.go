@@ -17,3 +17,12 @@ func TestTierErrorsHidePasswords(t *testing.T) {
 		}
 	}
 }
+
+func TestTierAddressingNeedsABucket(t *testing.T) {
+	for tier, isValid := range map[string]bool{"s3://bucket/p": true, "/mnt/tier": false} {
+		args := []string{"peregrine.tier=" + tier, "peregrine.tierAddressing=host"}
+		if _, _, err := Cmdline.Load(args, func(string) string { return "" }, os.ReadFile); (err == nil) != isValid {
+			t.Errorf("%v: %v", args, err)
+		}
+	}
+}

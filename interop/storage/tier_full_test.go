@@ -13,8 +13,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 	"peregrine/interop"
+	"peregrine/store/tiered"
+	"peregrine/store/tiered/objstore"
 	"peregrine/wire"
 )
 
@@ -144,4 +151,39 @@ func TestTierOnSeaweedFS(t *testing.T) {
 	run("doctor", dir, "", -1, "has the log of broker broker-a")
 	run("dump tier --verify", dir, "", 0, "\n0 findings")
 	run("dump --verify", dir, "", 0, "\n0 findings")
+}
+
+// The bucket must end without versions, and without the markers that hide them.
+func TestVersionedBucketOnSeaweedFS(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	_, endpoint := startSeaweed(t)
+	ctx := t.Context()
+	client, err := minio.New(strings.TrimPrefix(endpoint, "http://"), &minio.Options{Creds: credentials.NewStaticV4(s3Key, s3Secret, "")})
+	interop.Must(t, err)
+	cfg := new(config.Config)
+	cfg.Tier = "s3://" + s3Bucket + "/a"
+	cfg.TierEndpoint = endpoint
+	objects, err := objstore.Open(sysio.OS{}, cfg)
+	interop.Must(t, err)
+	versions := func() (keys []string) {
+		options := minio.ListObjectsOptions{Prefix: "a/", Recursive: true, WithVersions: true}
+		for info := range client.ListObjectsIter(ctx, s3Bucket, options) {
+			interop.Must(t, info.Err)
+			keys = append(keys, info.Key)
+		}
+		return keys
+	}
+
+	interop.Must(t, objects.Put(ctx, "data/before", []byte("x")))
+	interop.Must(t, client.EnableVersioning(ctx, s3Bucket))
+	for _, name := range []string{"data/once", "data/twice", "data/twice"} {
+		interop.Must(t, objects.Put(ctx, name, []byte("x")))
+	}
+	testutil.Equal(t, "the versions", versions(), []string{"a/data/before", "a/data/once", "a/data/twice", "a/data/twice"})
+	for _, name := range []string{"data/before", "data/once", "data/twice", "data/missing"} {
+		interop.Must(t, objects.Delete(ctx, name))
+	}
+	interop.Must(t, tiered.Probe(ctx, sysio.OS{}, cfg))
+	testutil.Equal(t, "the versions after the deletions", versions(), nil)
 }

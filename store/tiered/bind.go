@@ -12,6 +12,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store"
+	"peregrine/store/tiered/objstore"
 )
 
 var errNotRestored = errors.New("the tier holds messages that the store directory lacks; " +
@@ -37,8 +38,10 @@ func Check(fsys sysio.FS, c *config.Config) error {
 	if err := CheckWritable(c); err != nil {
 		return err
 	}
-	_, _, err = b.verifyDirectory(context.Background(), fsys, st)
-	return b.describe(err)
+	if _, _, err = b.verifyDirectory(context.Background(), fsys, st); err != nil {
+		return b.describe(err)
+	}
+	return b.describe(b.probe(context.Background()))
 }
 
 // verifyDirectory checks that the tier can belong to the store in a directory that is not open. It
@@ -72,6 +75,32 @@ func CheckWritable(c *config.Config) error {
 			return fmt.Errorf("tier %s: %w; it must be a directory that this user can read and write", c.Tier, err)
 		}
 	}
+}
+
+// Probe returns an error if the tier is a bucket in which the broker cannot put or delete objects.
+// The error matches objstore.ErrVersionKept if it can do both, but a deletion frees no space.
+func Probe(ctx context.Context, fsys sysio.FS, c *config.Config) error {
+	b, err := openBucket(fsys, c, nil)
+	if err == nil {
+		err = b.probe(ctx)
+	}
+	if err == nil && b.keepsVersions.Load() {
+		err = objstore.ErrVersionKept
+	}
+	return b.describe(err)
+}
+
+// probe puts and deletes an object, because S3 has a separate permission for each kind of request.
+// Call it only after a listing, since some services create a missing bucket for a put.
+func (b *bucket) probe(ctx context.Context) error {
+	const object = "probe/permissions"
+	if _, _, isBucket := b.cfg.TierBucket(); !isBucket {
+		return nil
+	}
+	if err := b.put(ctx, object, []byte("probe")); err != nil {
+		return err
+	}
+	return b.delete(ctx, object)
 }
 
 // location identifies the configured tier.

@@ -29,10 +29,12 @@ const (
 
 // bucket adds deadlines, counters and the formats to an object store.
 type bucket struct {
-	objects            objstore.Store
-	cfg                *config.Config
-	requests, failures [len(Requests)]atomic.Int64 // for Stats, by kind
-	sent, received     atomic.Int64                // bytes, for Stats
+	objects             objstore.Store
+	cfg                 *config.Config
+	requests, failures  [len(Requests)]atomic.Int64 // for Stats, by kind
+	sent, received      atomic.Int64                // bytes, for Stats
+	keepsVersions       atomic.Bool                 // a deletion has met objstore.ErrVersionKept
+	hasWarnedOfVersions atomic.Bool
 }
 
 // openBucket wraps objects. If objects is nil, it opens the object store that c names.
@@ -107,7 +109,14 @@ func (b *bucket) getDocument(ctx context.Context, object string, d document) err
 }
 
 func (b *bucket) delete(ctx context.Context, object string) error {
-	return b.call(ctx, opDelete, object, listTimeout, func(ctx context.Context) error { return b.objects.Delete(ctx, object) })
+	return b.call(ctx, opDelete, object, listTimeout, func(ctx context.Context) error {
+		err := b.objects.Delete(ctx, object)
+		if errors.Is(err, objstore.ErrVersionKept) {
+			b.keepsVersions.Store(true)
+			return nil
+		}
+		return err
+	})
 }
 
 // isOlderThan reports whether a listed object still exists and has reached an age.

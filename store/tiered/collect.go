@@ -131,6 +131,10 @@ func (s *Service) collectIfDue() {
 		if err := s.collect(epoch, u); err != nil && ctx.Err() == nil {
 			s.Logger.Warn("deleting expired objects failed; will retry", "err", s.describe(err))
 		}
+		// Warn only once, because the broker cannot see whether a lifecycle rule does the rest.
+		if s.keepsVersions.Load() && !s.hasWarnedOfVersions.Swap(true) {
+			s.Logger.Warn("expired objects were only marked as deleted", "err", s.describe(objstore.ErrVersionKept))
+		}
 	})
 }
 

@@ -4,6 +4,7 @@ package objstore
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"peregrine/internal/config"
@@ -21,9 +22,13 @@ type Store interface {
 	// List returns the next objects of a kind whose names sort after a given one, in order. more is
 	// false if there are no others.
 	List(ctx context.Context, kind, after string) (objects []Object, more bool, err error)
-	// Delete removes an object, if it exists.
+	// Delete removes an object, if it exists. It may succeed with ErrVersionKept.
 	Delete(ctx context.Context, name string) error
 }
+
+// ErrVersionKept means that an object is gone from the listings, but that its data is still stored.
+var ErrVersionKept = errors.New("the bucket keeps the versions of deleted objects, so it grows for ever; allow s3:DeleteObjectVersion, " +
+	"or add a lifecycle rule with NoncurrentVersionExpiration and ExpiredObjectDeleteMarker")
 
 // Object is an element of a listing.
 type Object struct {
@@ -41,7 +46,7 @@ func Listed(name string, modified time.Time) Object {
 // Open returns the store that peregrine.tier names, without contacting it.
 func Open(fsys sysio.FS, c *config.Config) (Store, error) {
 	if bucket, prefix, ok := c.TierBucket(); ok {
-		return newS3(c.TierEndpoint, c.TierRegion, bucket, prefix)
+		return newS3(c, bucket, prefix)
 	}
 	return NewDir(fsys, c.Tier), nil
 }

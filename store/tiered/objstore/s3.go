@@ -12,87 +12,141 @@ import (
 	"net/url"
 	"os"
 	"path"
-	"path/filepath"
+	"slices"
 	"strings"
-	"time"
+	"sync/atomic"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
-	"gopkg.in/ini.v1"
+
+	"peregrine/internal/config"
+	"peregrine/internal/sysio"
 )
 
 const (
 	pageObjects = 1000
 	// attemptsMax is small because the callers retry as well.
 	attemptsMax = 3
-	// roleTimeout bounds a request for the credentials of the machine's role.
-	roleTimeout = 3 * time.Second
 )
 
+// hostStyleDomains are those of Tencent COS, Huawei OBS and Volcengine TOS, which refuse a bucket
+// in the path. The library knows that only of Amazon, Google and Alibaba.
+var hostStyleDomains = []string{".myqcloud.com", ".tencentcos.cn", ".myhuaweicloud.com", ".myhuaweicloud.eu", ".volces.com", ".ivolces.com"}
+
 type s3 struct {
-	client         *minio.Client
 	bucket, prefix string // prefix is empty or ends in a slash
+	endpoint       *url.URL
+	options        minio.Options
+	chain          *chain
+	// guessesRegion means that the region is from AWS_REGION. That is usually where the machine
+	// runs, and the bucket may be elsewhere.
+	guessesRegion bool
+	client        atomic.Pointer[minio.Client]
 }
 
-func newS3(endpoint, region, bucket, prefix string) (Store, error) {
-	u, err := url.Parse(cmp.Or(endpoint, "https://s3.amazonaws.com"))
+func newS3(c *config.Config, bucket, prefix string) (Store, error) {
+	endpoint, err := url.Parse(cmp.Or(c.TierEndpoint, "https://s3.amazonaws.com"))
 	if err != nil {
 		return nil, err
 	}
-
-	// The first provider that has credentials wins, in the order of AWS's own tools.
-	client, err := minio.New(u.Host, &minio.Options{Secure: u.Scheme == "https", Region: region, MaxRetries: attemptsMax,
-		Creds: credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &sharedFile{},
-			&credentials.IAM{Client: &http.Client{Timeout: roleTimeout}}})})
+	s := &s3{bucket: bucket, endpoint: endpoint, chain: newChain()}
 	if prefix != "" {
-		prefix += "/"
+		s.prefix = prefix + "/"
 	}
-	return &s3{client, bucket, prefix}, err
+	s.options = minio.Options{Secure: endpoint.Scheme == "https", MaxRetries: attemptsMax, Creds: credentials.New(s.chain),
+		BucketLookup: addressing(c.TierAddressing, endpoint, bucket)}
+
+	// Without a region the library asks Amazon's global endpoint, which neither China nor a private
+	// network can use.
+	region := c.TierRegion
+	if region == "" && c.TierEndpoint == "" {
+		region = os.Getenv("AWS_REGION")
+		s.guessesRegion = true
+	}
+	return s, s.useRegion(region)
 }
 
-// sharedFile provides the keys in ~/.aws/credentials. The library's own provider would also run
-// the file's credential_process, and the broker never starts a process.
-type sharedFile struct{ credentials.Expiry }
+// addressing translates peregrine.tierAddressing.
+func addressing(style string, endpoint *url.URL, bucket string) minio.BucketLookupType {
+	needsHost := slices.ContainsFunc(hostStyleDomains, func(domain string) bool { return strings.HasSuffix(endpoint.Hostname(), domain) })
+	// A wildcard certificate does not cover the host name of a bucket whose name has a dot.
+	breaksTLS := endpoint.Scheme == "https" && strings.Contains(bucket, ".")
+	switch {
+	case style == "path":
+		return minio.BucketLookupPath
+	case style == "host", needsHost && !breaksTLS:
+		return minio.BucketLookupDNS
+	}
+	return minio.BucketLookupAuto
+}
 
-func (f *sharedFile) Retrieve() (credentials.Value, error) {
-	home, _ := os.UserHomeDir()
-	file, err := ini.Load(cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join(home, ".aws", "credentials")))
+// useRegion replaces the client, whose region cannot be changed.
+func (s *s3) useRegion(region string) error {
+	options := s.options
+	options.Region = region
+	client, err := minio.New(s.endpoint.Host, &options)
 	if err != nil {
-		return credentials.Value{}, err
+		return err
 	}
-	// Read the file again after a minute, because the keys may be rotated.
-	f.SetExpiration(time.Now().Add(time.Minute), 0)
-	profile := file.Section(cmp.Or(os.Getenv("AWS_PROFILE"), "default"))
-	return credentials.Value{AccessKeyID: profile.Key("aws_access_key_id").String(),
-		SecretAccessKey: profile.Key("aws_secret_access_key").String(), SessionToken: profile.Key("aws_session_token").String(),
-		SignerType: credentials.SignatureV4}, nil
+	// By default the library rewrites each endpoint of Amazon to its dual-stack name, which the DNS
+	// of a private endpoint does not cover.
+	client.SetS3EnableDualstack(strings.Contains(s.endpoint.Host, ".dualstack."))
+	s.client.Store(client)
+	return nil
 }
 
-func (f *sharedFile) RetrieveWithCredContext(*credentials.CredContext) (credentials.Value, error) {
-	return f.Retrieve()
+// do runs a request, and explains its error. If the guessed region is wrong, do repeats the request
+// in the region that the service has named.
+func (s *s3) do(request func(*minio.Client) error) error {
+	err := request(s.client.Load())
+	if response := minio.ToErrorResponse(err); s.guessesRegion && isWrongRegion(response) && response.Region != "" {
+		if err = s.useRegion(response.Region); err == nil {
+			err = request(s.client.Load())
+		}
+	}
+	return s.explain(err)
 }
 
-// explain adds the remedy to an error of the service.
-func explain(err error) error {
-	switch response := minio.ToErrorResponse(err); {
+func isWrongRegion(response minio.ErrorResponse) bool {
+	codes := []string{"AuthorizationHeaderMalformed", "IllegalLocationConstraintException", "InvalidRegion"}
+	return response.StatusCode == http.StatusMovedPermanently || slices.Contains(codes, response.Code)
+}
+
+// explain adds the remedy to an error of the service. It keeps the service's message, which is
+// where Amazon names the permission that is missing.
+func (s *s3) explain(err error) error {
+	response := minio.ToErrorResponse(err)
+	unsigned := s.chain.failures.Load()
+	remedy := "check the credentials, and that they may put, get, list and delete objects"
+	switch {
 	case response.Code == "NoSuchKey":
 		// Callers recognize an expired object by ErrNotExist. A missing bucket must not look like
 		// one.
 		return fmt.Errorf("%s: %w", response.Key, fs.ErrNotExist)
 	case response.Code == "NoSuchBucket":
 		return fmt.Errorf("the bucket does not exist; create it: %w", err)
-	case response.StatusCode == http.StatusForbidden:
-		return fmt.Errorf("access denied (%s); check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, ~/.aws/credentials or the role: %w",
-			response.Code, fs.ErrPermission)
+	case isWrongRegion(response):
+		return fmt.Errorf("%w; set peregrine.tierRegion to %s", err, cmp.Or(response.Region, "the region of the bucket"))
+	case response.StatusCode != http.StatusForbidden:
+		return err
+	case response.Code == "RequestTimeTooSkewed":
+		remedy = "correct the clock of this machine"
+	case response.Code == "PathStyleDomainForbidden", response.Code == "InvalidPathAccess", response.Code == "VirtualHostDomainRequired":
+		remedy = "set peregrine.tierAddressing=host"
+	case unsigned != nil:
+		remedy = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or repair ~/.aws/credentials or the role, " +
+			"because no credentials were found: " + *unsigned
 	}
-	return err
+	return fmt.Errorf("access denied (%s): %w; %s", response.Code, err, remedy)
 }
 
 // Put sends Content-MD5, the only checksum that every service accepts and verifies.
 func (s *s3) Put(ctx context.Context, name string, data []byte) error {
-	_, err := s.client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(data), int64(len(data)),
-		minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
-	return explain(err)
+	return s.do(func(client *minio.Client) error {
+		_, err := client.PutObject(ctx, s.bucket, s.prefix+name, bytes.NewReader(data), int64(len(data)),
+			minio.PutObjectOptions{DisableMultipart: true, SendContentMd5: true, DisableContentSha256: true})
+		return err
+	})
 }
 
 func (s *s3) Get(ctx context.Context, name string, offset, n int64) ([]byte, error) {
@@ -103,9 +157,14 @@ func (s *s3) Get(ctx context.Context, name string, offset, n int64) ([]byte, err
 
 	// Use minio.Core, which sends the request at once. The client's own GetObject returns a reader
 	// that sends requests only when it is read.
-	body, info, _, err := minio.Core{Client: s.client}.GetObject(ctx, s.bucket, s.prefix+name, options)
+	var body io.ReadCloser
+	var info minio.ObjectInfo
+	err := s.do(func(client *minio.Client) (err error) {
+		body, info, _, err = minio.Core{Client: client}.GetObject(ctx, s.bucket, s.prefix+name, options)
+		return err
+	})
 	if err != nil {
-		return nil, explain(err)
+		return nil, err
 	}
 	defer body.Close()
 
@@ -120,13 +179,21 @@ func (s *s3) Get(ctx context.Context, name string, offset, n int64) ([]byte, err
 }
 
 func (s *s3) List(ctx context.Context, kind, after string) (objects []Object, more bool, err error) {
+	err = s.do(func(client *minio.Client) (err error) {
+		objects, more, err = s.list(ctx, client, kind, after)
+		return err
+	})
+	return objects, more, err
+}
+
+func (s *s3) list(ctx context.Context, client *minio.Client, kind, after string) (objects []Object, more bool, err error) {
 	options := minio.ListObjectsOptions{Prefix: s.prefix + kind + "/", Recursive: true, MaxKeys: pageObjects}
 	if strings.HasPrefix(after, kind+"/") {
 		options.StartAfter = s.prefix + after
 	}
-	for info := range s.client.ListObjectsIter(ctx, s.bucket, options) {
+	for info := range client.ListObjectsIter(ctx, s.bucket, options) {
 		if info.Err != nil {
-			return nil, false, explain(info.Err)
+			return nil, false, info.Err
 		}
 
 		// A deeper key may be that of another broker, whose prefix lies below this one.
@@ -144,5 +211,35 @@ func (s *s3) List(ctx context.Context, kind, after string) (objects []Object, mo
 }
 
 func (s *s3) Delete(ctx context.Context, name string) error {
-	return explain(s.client.RemoveObject(ctx, s.bucket, s.prefix+name, minio.RemoveObjectOptions{}))
+	return sysio.IgnoreMissing(s.do(func(client *minio.Client) error { return s.deleteVersions(ctx, client, s.prefix+name) }))
+}
+
+// deleteVersions deletes an object with all its versions; a repeated Put leaves several. In a
+// versioned bucket, a deletion that names no version would only hide the data behind a marker. The
+// loop usually ends with the error NoSuchKey.
+func (s *s3) deleteVersions(ctx context.Context, client *minio.Client, key string) error {
+	remove := func(version string) error {
+		return client.RemoveObject(ctx, s.bucket, key, minio.RemoveObjectOptions{VersionID: version})
+	}
+	for deleted := ""; ; {
+		info, err := client.StatObject(ctx, s.bucket, key, minio.StatObjectOptions{})
+		if err != nil {
+			return err
+		}
+		if info.VersionID == "" || info.VersionID == deleted {
+			return remove("")
+		}
+		err = remove(info.VersionID)
+		switch minio.ToErrorResponse(err).StatusCode {
+		case http.StatusNotImplemented:
+			// Some services name a version although they keep none.
+			return remove("")
+		case http.StatusBadRequest, http.StatusForbidden, http.StatusMethodNotAllowed:
+			return cmp.Or(remove(""), ErrVersionKept)
+		}
+		if err != nil {
+			return err
+		}
+		deleted = info.VersionID
+	}
 }
