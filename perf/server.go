@@ -71,7 +71,7 @@ func ThisMachine(r *http.Request) error {
 	named, _ := netip.ParseAddr(host)
 	forwarded := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
 		func(name string) bool { return r.Header[name] != nil })
-	isRemote := err != nil || !peer.Addr().IsLoopback() || forwarded
+	isRemote := err != nil || !peer.Addr().IsLoopback() || forwarded || isProxied(r)
 	namesOtherHost := !named.IsLoopback() && !strings.EqualFold(host, "localhost")
 	if isRemote || namesOtherHost {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")
@@ -130,7 +130,8 @@ func Start(opts Options) (*Server, error) {
 	}
 	go func() {
 		defer close(s.done)
-		if err := s.http.Serve(opts.TLS.PermissiveListener(ln)); err != nil && !errors.Is(err, http.ErrServerClosed) {
+		listener := opts.TLS.PermissiveListener(proxiedListener{ln.(*net.TCPListener)})
+		if err := s.http.Serve(listener); err != nil && !errors.Is(err, http.ErrServerClosed) {
 			logger.Error("HTTP server stopped", "addr", s.addr, "err", err)
 		}
 	}()

@@ -79,7 +79,7 @@ var trees = map[string]tree{
 			"internal/nested internal/output internal/shell internal/stagetime internal/sysio internal/tlsconfig wire wire/client",
 		layers: []string{". admintest", "changetable"},
 	},
-	"perf": {imports: "internal/account internal/stagetime internal/tlsconfig"},
+	"perf": {imports: "internal/account internal/proxyproto internal/stagetime internal/tlsconfig"},
 	"node/console": {imports: "admin admin/changetable broker broker/* broker/*/* internal/output flush internal/account internal/loop " +
 		"internal/budget internal/diagnosis internal/message internal/plural internal/stagetime " +
 		"internal/stalls internal/sysio internal/uplot perf wire"},

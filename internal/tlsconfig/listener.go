@@ -108,7 +108,7 @@ func (c *Conn) Write(b []byte) (int, error) {
 
 // CloseWrite half-closes a TCP socket, which net/http does so that an error response is not lost.
 func (c *Conn) CloseWrite() error {
-	if socket, ok := c.Conn.(*net.TCPConn); ok {
+	if socket, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return socket.CloseWrite()
 	}
 	return errors.ErrUnsupported
