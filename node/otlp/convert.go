@@ -20,7 +20,8 @@ type series struct {
 	family *dto.MetricFamily // without its series
 	labels []*dto.LabelPair
 	at     time.Time
-	value  float64 // the sum, for a histogram
+	start  time.Time // of the point that was last made of the series
+	value  float64   // the sum, for a histogram
 	// bounds and counts are those of a histogram. counts is not cumulative, and has one more
 	// element.
 	bounds []float64
@@ -126,6 +127,7 @@ func (p *pusher) dataOf(all []*series) metricdata.Aggregation {
 	var histograms []metricdata.HistogramDataPoint[float64]
 	for _, s := range all {
 		base := p.baseOf(s)
+		s.start = base.at
 		if s.counts == nil {
 			points = append(points, metricdata.DataPoint[float64]{Attributes: p.attributesOf(s), StartTime: base.at, Time: s.at,
 				Value: s.value - base.value})
@@ -148,12 +150,10 @@ func (p *pusher) dataOf(all []*series) metricdata.Aggregation {
 	return metricdata.Gauge[float64]{DataPoints: points}
 }
 
-// baseOf returns what to subtract from s. That is zero unless the collector has an earlier total.
+// baseOf returns what to subtract from s, and from when the result counts. That is zero unless the
+// collector has an earlier total and gets differences.
 func (p *pusher) baseOf(s *series) *series {
-	zero := &series{at: p.started, counts: make([]uint64, len(s.counts))}
-	if !p.Delta {
-		return zero
-	}
+	zero := &series{at: p.since, counts: make([]uint64, len(s.counts))}
 	last := p.pushed[s.key()]
 	if last == nil {
 		return zero
@@ -165,11 +165,15 @@ func (p *pusher) baseOf(s *series) *series {
 	for i, n := range s.counts {
 		hasRestarted = hasRestarted || n < last.counts[i]
 	}
-	if hasRestarted {
+	switch {
+	case hasRestarted:
 		zero.at = last.at
-		return zero
+	case p.Delta:
+		return last
+	default:
+		zero.at = last.start
 	}
-	return last
+	return zero
 }
 
 func (s *series) key() string {
@@ -182,8 +186,8 @@ func (s *series) key() string {
 
 func (p *pusher) remember(batch []*series) {
 	for _, s := range batch {
-		if p.Delta && s.family.GetType() != dto.MetricType_GAUGE {
-			p.pushed[s.key()] = &series{at: s.at, value: s.value, counts: s.counts}
+		if s.family.GetType() != dto.MetricType_GAUGE {
+			p.pushed[s.key()] = &series{at: s.at, start: s.start, value: s.value, counts: s.counts}
 		}
 	}
 }

@@ -8,6 +8,7 @@ package otlp
 import (
 	"bytes"
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"slices"
@@ -41,10 +42,14 @@ type pusher struct {
 	Options
 	exporter *otlpmetricgrpc.Exporter
 	resource *resource.Resource
-	started  time.Time
-	// pushed has, with Delta, the last totals of each series that the collector has accepted. So
-	// the first push after an outage includes all that has happened during it.
+	// since is the time of the last complete push. A series that it lacked has begun later.
+	since time.Time
+	// pushed has the last totals of each series that the collector has accepted. So with Delta, the
+	// first push after an outage includes all that has happened during it.
 	pushed map[string]*series
+	// warning is the collector's last partial success in this push, and warned that of the previous
+	// push.
+	warning, warned error
 }
 
 // Start pushes in the background until stop. It does not wait for the collector, which may be down.
@@ -59,7 +64,7 @@ func Start(o Options) (stop func(), _ error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &pusher{Options: o, exporter: exporter, started: time.Now(), pushed: map[string]*series{}}
+	p := &pusher{Options: o, exporter: exporter, since: time.Now(), pushed: map[string]*series{}}
 	p.resource = resource.NewSchemaless(attribute.String("service.name", "peregrine"), attribute.String("service.instance.id", o.Instance))
 	tasks := loop.NewGroup(context.Background())
 	tasks.Go(p.run)
@@ -81,6 +86,11 @@ func (p *pusher) run(ctx context.Context) {
 			p.Logger.Info("pushing the metrics succeeds again", "collector", p.URL)
 		}
 		isFailing = err != nil
+		if p.warning != nil && p.warned == nil {
+			p.Logger.Warn("the collector has accepted the metrics with a warning", "collector", p.URL, "err", p.warning)
+		}
+		p.warned = p.warning
+		p.warning = nil
 	}
 }
 
@@ -109,6 +119,7 @@ func (p *pusher) push(ctx context.Context) error {
 		return err
 	}
 	p.forgetBefore(now)
+	p.since = now
 	return nil
 }
 
@@ -116,10 +127,19 @@ func (p *pusher) send(ctx context.Context, all []*series) error {
 	for batch := range slices.Chunk(all, p.BatchMax) {
 		scope := metricdata.ScopeMetrics{Scope: instrumentation.Scope{Name: "broker-meter"}, Metrics: p.metricsOf(batch)}
 		request := &metricdata.ResourceMetrics{Resource: p.resource, ScopeMetrics: []metricdata.ScopeMetrics{scope}}
-		if err := p.exporter.Export(ctx, request); err != nil {
+		if err := p.exporter.Export(ctx, request); isPartialSuccess(err) {
+			p.warning = err
+		} else if err != nil {
 			return err
 		}
 		p.remember(batch)
 	}
 	return nil
+}
+
+// isPartialSuccess reports whether the collector has accepted a request, which must then not be
+// repeated. The exporter returns that as an error of a type that it does not export.
+func isPartialSuccess(err error) bool {
+	var typed interface{ ErrorType() string }
+	return errors.As(err, &typed) && typed.ErrorType() == "rejected"
 }

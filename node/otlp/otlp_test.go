@@ -7,10 +7,12 @@ import (
 	"io"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	service "go.opentelemetry.io/proto/otlp/collector/metrics/v1"
+	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 	"google.golang.org/grpc"
 
 	"peregrine/internal/testutil"
@@ -21,7 +23,12 @@ type collector struct {
 	service.UnimplementedMetricsServiceServer
 	requests chan string
 	outcomes chan error
+	// counter is the counter's point in the last request that had one.
+	counter atomic.Pointer[metrics.NumberDataPoint]
 }
+
+// errWarning is the outcome that makes the collector accept a request with a warning.
+var errWarning = errors.New("too many labels")
 
 func (c *collector) Export(ctx context.Context, r *service.ExportMetricsServiceRequest) (*service.ExportMetricsServiceResponse, error) {
 	var lines []string
@@ -29,13 +36,20 @@ func (c *collector) Export(ctx context.Context, r *service.ExportMetricsServiceR
 		for _, p := range append(m.GetSum().GetDataPoints(), m.GetGauge().GetDataPoints()...) {
 			lines = append(lines, fmt.Sprintf("%s[%s] %v", m.Name, m.Unit, p.GetAsDouble()))
 		}
+		for _, p := range m.GetSum().GetDataPoints() {
+			c.counter.Store(p)
+		}
 		for _, p := range m.GetHistogram().GetDataPoints() {
 			lines = append(lines, fmt.Sprintf("%s[%s] %v %v %v", m.Name, m.Unit, p.ExplicitBounds, p.BucketCounts, p.GetSum()))
 		}
 	}
 	select {
 	case c.requests <- strings.Join(lines, ", "):
-		return &service.ExportMetricsServiceResponse{}, <-c.outcomes
+		if err := <-c.outcomes; err != errWarning {
+			return &service.ExportMetricsServiceResponse{}, err
+		}
+		warning := &service.ExportMetricsPartialSuccess{ErrorMessage: errWarning.Error()}
+		return &service.ExportMetricsServiceResponse{PartialSuccess: warning}, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -56,7 +70,9 @@ rocketmq_rpc_latency_milliseconds_count %[2]d
 go_threads 7
 `
 
-func TestDifferencesSurviveFailuresAndRestartedTotals(t *testing.T) {
+// startPushing pushes a page for each of the totals, and then repeats the last page. With a
+// negative total, the page has only a gauge.
+func startPushing(t *testing.T, delta bool, totals ...int) (*collector, *testutil.Log) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -65,21 +81,28 @@ func TestDifferencesSurviveFailuresAndRestartedTotals(t *testing.T) {
 	server := grpc.NewServer()
 	service.RegisterMetricsServiceServer(server, c)
 	go func() { _ = server.Serve(listener) }()
-	defer server.Stop()
+	t.Cleanup(server.Stop)
 
-	var log testutil.Log
-	totals := []int{10, 11, 12, 15, 2}
+	log := new(testutil.Log)
 	stop, err := Start(Options{URL: "http://" + listener.Addr().String(), Interval: time.Millisecond, Timeout: time.Hour, BatchMax: 2,
-		Delta: true, Logger: log.Logger(), Write: func(w io.Writer) error {
-			_, err := fmt.Fprintf(w, pageFormat, totals[0], 3*totals[0])
+		Delta: delta, Logger: log.Logger(), Write: func(w io.Writer) error {
+			page := fmt.Sprintf(pageFormat, totals[0], 3*totals[0])
+			if totals[0] < 0 {
+				page = "# HELP peregrine_up up\n# TYPE peregrine_up gauge\nperegrine_up 1\n"
+			}
+			_, err := io.WriteString(w, page)
 			totals = totals[min(1, len(totals)-1):]
 			return err
 		}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer stop() // while the collector is silent
+	t.Cleanup(stop) // while the collector is silent
+	return c, log
+}
 
+func TestDifferencesSurviveFailuresAndRestartedTotals(t *testing.T) {
+	c, log := startPushing(t, true, 10, 11, 12, 15, 2)
 	down := errors.New("down")
 	for _, step := range []struct {
 		want    string
@@ -102,4 +125,36 @@ func TestDifferencesSurviveFailuresAndRestartedTotals(t *testing.T) {
 	if log.Count("pushing the metrics failed") != 1 || log.Count("succeeds again") != 1 {
 		t.Errorf("the log has:\n%s", log.String())
 	}
+}
+
+func TestPartialSuccessIsNotRepeated(t *testing.T) {
+	c, log := startPushing(t, true, 10, 11)
+	for _, want := range []string{"total[] 10,", "[10 20] 30", "total[] 1,", "[1 2] 3", "total[] 0,"} {
+		testutil.Contains(t, "the request", <-c.requests, want)
+		c.outcomes <- errWarning
+	}
+	if log.Count("will retry") != 0 || log.Count(errWarning.Error()) != 1 {
+		t.Errorf("the log has:\n%s", log.String())
+	}
+}
+
+func TestRestartedTotalGetsANewStartTime(t *testing.T) {
+	c, _ := startPushing(t, false, 3, 4, 1, 2, -1, 5)
+	var points []*metrics.NumberDataPoint
+	for len(points) < 5 {
+		if strings.Contains(<-c.requests, "rocketmq_messages_in_total") {
+			points = append(points, c.counter.Load())
+		}
+		c.outcomes <- nil
+	}
+	var got []string
+	for i, p := range points[1:] {
+		switch before := points[i]; {
+		case p.StartTimeUnixNano == before.StartTimeUnixNano:
+			got = append(got, fmt.Sprint("continues at ", p.GetAsDouble()))
+		case p.StartTimeUnixNano >= before.TimeUnixNano:
+			got = append(got, fmt.Sprint("restarts at ", p.GetAsDouble()))
+		}
+	}
+	testutil.Equal(t, "the counter", got, []string{"continues at 4", "restarts at 1", "continues at 2", "restarts at 5"})
 }
