@@ -10,6 +10,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer scrapes."
 
+      # A pod without an address is no target, so it has no series "up" that could be 0.
+      - alert: PeregrineAbsent
+        expr: (count(up{job="peregrine"}) or vector(0)) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus finds no node of peregrine to scrape."
+
       - alert: PeregrineRejectsSends
         expr: rate(peregrine_send_rejected_total[5m]) > 1
         for: 5m

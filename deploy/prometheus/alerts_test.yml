@@ -12,6 +12,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: b, job: peregrine}
             exp_annotations: {summary: "b does not answer scrapes."}
+      - {alertname: PeregrineAbsent, eval_time: 5m}
+
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="b",job="peregrine"}', values: 1 1 stale}
+      - {series: 'up{instance="c",job="other"}', values: 1x9}
+    alert_rule_test:
+      - {alertname: PeregrineAbsent, eval_time: 2m}
+      - alertname: PeregrineAbsent
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations: {summary: "Prometheus finds no node of peregrine to scrape."}
 
   - interval: 1m
     input_series:
