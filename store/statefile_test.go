@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -487,4 +488,31 @@ func TestLostTailBeforeEndMarkIsDetected(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	expectBodies(t, s, "T", "m0")
+}
+
+// sameBoot is a restored snapshot of a volume, on a machine that has not been restarted.
+type sameBoot struct{ *faultfs.FS }
+
+func (sameBoot) BootID() (string, error) { return "the same", nil }
+
+func TestMarkedSnapshotRecoversAsAfterAPowerCut(t *testing.T) {
+	fsys, set, _ := closedStore(t)
+	openTest(t, sameBoot{fsys}, set).abandon()
+	scanFrom := func(fsys sysio.FS) message.PhyOffset {
+		s := openTest(t, fsys, set)
+		defer s.abandon()
+		return s.Recovery().From
+	}
+	snapshot := func() *faultfs.FS { return fsys.PowerCut(rand.New(rand.NewPCG(1, 1))) }
+	afterCrash, afterPowerCut := scanFrom(sameBoot{snapshot()}), scanFrom(snapshot())
+	if afterPowerCut >= afterCrash {
+		t.Fatalf("the scan begins at %d after a power cut, and at %d after a crash", afterPowerCut, afterCrash)
+	}
+
+	marked := sameBoot{snapshot()}
+	noError(t, base.WriteSynced(marked, filepath.Join(set.Root, datadir.PowerCutName), ""))
+	testutil.Equal(t, "the start of the scan", scanFrom(marked), afterPowerCut)
+	st, err := datadir.ReadState(marked, set.Root)
+	noError(t, err)
+	testutil.Equal(t, "whether the next crash counts as a power cut", st.MayHaveLostWrites(marked), false)
 }

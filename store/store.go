@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -110,7 +111,10 @@ func open(
 	s.resumeReplica()
 	// Record that the store is running before preallocation changes the log files, which a state
 	// file of a clean shutdown would no longer match.
-	s.saveState(true)
+	if s.saveState(true) {
+		// If the file stays, the next recovery is only more careful than it has to be.
+		_ = s.fsys.Remove(filepath.Join(s.set.Root, datadir.PowerCutName))
+	}
 	recovered := index.LogState{End: s.report.End, Clean: s.report.Clean, FullScan: s.report.FullScan, Corrupt: s.report.Corrupt}
 	s.index, err = index.New(env, dir, s.log, recovered)
 	if err == nil {

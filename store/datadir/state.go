@@ -59,8 +59,11 @@ type QueueState struct {
 }
 
 const (
-	StateName  = "peregrine.state"
-	stateMagic = 0x50455245_47520002 // "PEREGR", version 2
+	StateName = "peregrine.state"
+	// PowerCutName is an empty file that an operator adds to a restored snapshot of a volume. The
+	// snapshot may lack unsynced writes, although the machine has not been restarted.
+	PowerCutName = "peregrine.powercut"
+	stateMagic   = 0x50455245_47520002 // "PEREGR", version 2
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -216,6 +219,9 @@ func ReadState(fsys sysio.FS, root string) (*State, error) {
 	st, err := decodeState(b)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if _, err := fsys.Stat(filepath.Join(root, PowerCutName)); err == nil {
+		st.Boot = ""
 	}
 	return st, nil
 }
