@@ -33,7 +33,7 @@ func (n *Node) readiness() perf.Readiness {
 			return perf.Readiness{Code: "stuck", Reason: err.Error(), Percent: -1}
 		}
 		if err := n.broker.Err(); err != nil {
-			return perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1}
+			return perf.Readiness{Code: reasonCode(err), Reason: err.Error(), Percent: -1, IsOnlyFull: n.isOnlyFull(err)}
 		}
 		if err := n.broker.RoleErr(); err != nil {
 			return perf.Readiness{Code: roleCode(err), Reason: err.Error(), Percent: -1}
@@ -43,6 +43,14 @@ func (n *Node) readiness() perf.Readiness {
 		}
 	}
 	return state
+}
+
+// isOnlyFull reports whether err, the broker's error, is a full disk and hides no other reason to
+// be unready. A full disk also stops a slave from following its master.
+func (n *Node) isOnlyFull(err error) bool {
+	roleErr := n.broker.RoleErr()
+	hasRole := roleErr == nil || errors.Is(roleErr, store.ErrDiskFull)
+	return reasonCode(err) == "disk_full" && hasRole && n.joining.Load() == nil
 }
 
 // roleCode maps an error of broker.Broker.RoleErr, which says why a replica cannot do the work of

@@ -15,6 +15,8 @@ type Readiness struct {
 	Reason string `json:"reason,omitempty"` // human-readable; set when not ready
 	// Percent is the progress of startup or recovery, from 0 to 100. It is negative if unknown.
 	Percent int `json:"-"`
+	// IsOnlyFull means that the server would be ready if its disk were not full.
+	IsOnlyFull bool `json:"-"`
 }
 
 // MarshalJSON omits "percent" if it is negative.
@@ -41,10 +43,15 @@ func Livez(live func() error) http.HandlerFunc {
 	}
 }
 
-// Readyz responds with 200 when ready, and otherwise with 503, the reason and the progress.
+// Readyz responds with 200 when ready, and otherwise with 503, the reason and the progress. With
+// exclude=disk_full in the query, a full disk does not count. All replicas fill their disks at
+// about the same time, and a load balancer must still bring the consumers to them.
 func Readyz(ready func() Readiness) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		state := ready()
+		if state.IsOnlyFull && r.URL.Query().Get("exclude") == "disk_full" {
+			state = Readiness{Ready: true, Percent: -1}
+		}
 		if state.Ready {
 			writeHealth(w, r, http.StatusOK, "ready", state)
 			return

@@ -201,6 +201,13 @@ func TestReadinessReportsReasonAndProgress(t *testing.T) {
 	if _, text = get(t, s, "/readyz"); text != "not ready: a sync failed: input/output error\n" {
 		t.Errorf("%q", text)
 	}
+	for isOnlyFull, want := range map[bool]int{true: http.StatusOK, false: http.StatusServiceUnavailable} {
+		state.Store(&Readiness{Code: "disk_full", Reason: "disk full", IsOnlyFull: isOnlyFull})
+		plain, _ := get(t, s, "/readyz")
+		if excluded, _ := get(t, s, "/readyz?exclude=disk_full"); plain != http.StatusServiceUnavailable || excluded != want {
+			t.Errorf("IsOnlyFull is %v: the status is %d, and %d without the disk", isOnlyFull, plain, excluded)
+		}
+	}
 	state.Store(&Readiness{Ready: true, Percent: 100})
 	if status, text = get(t, s, "/readyz"); status != http.StatusOK || text != "ready\n" {
 		t.Errorf("%d %q", status, text)

@@ -3,7 +3,9 @@
 package filesystems
 
 import (
+	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -102,6 +104,42 @@ func testFullDiskRecovery(t *testing.T, v *volume) {
 	}
 	if err := p.Stop(syscall.SIGTERM); err != nil {
 		t.Errorf("stop: %v\n%s", err, p.Logs())
+	}
+}
+
+// The replicas of a cluster fill their disks together. A load balancer must go on bringing
+// consumers to them, also to a replica that restarts meanwhile.
+func TestFullClusterStaysReadyForConsumers(t *testing.T) {
+	interop.PeregrineOnly(t)
+	v := newVolume(t, "tmpfs", t.TempDir())
+	g := interop.NewGroup(t, interop.Loopback,
+		interop.Conf{"mappedFileSizeCommitLog": "4194304", "maxHashSlotNum": "1000", "maxIndexNum": "4000"})
+	for i, r := range g.Replicas {
+		store := fmt.Sprint(v.dir, "/store", i)
+		interop.Must(t, errors.Join(os.Mkdir(store, 0o750), os.Symlink(store, r.Store())))
+		r.Conf["peregrine.http"] = interop.Address(interop.FreeBrokerPort(t))
+	}
+	g.Start().AwaitInSync().CreateTopic("Full", 1)
+	v.fillTo(96)
+	awaitOnlyFull := func(r *interop.Replica) {
+		t.Helper()
+		interop.Await(t, fmt.Sprint("the full disk as the only fault of ", r), func() error {
+			readyz := "http://" + r.Conf["peregrine.http"] + "/readyz"
+			if interop.GetOK(readyz) == nil {
+				return errors.New("it has not noticed the full disk")
+			}
+			return interop.GetOK(readyz + "?exclude=disk_full")
+		})
+	}
+	for _, r := range g.Replicas {
+		awaitOnlyFull(r)
+	}
+	for _, r := range g.Replicas {
+		r.Stop()
+		r.Start()
+		for _, r := range g.Replicas {
+			awaitOnlyFull(r)
+		}
 	}
 }
 

@@ -3,6 +3,9 @@
 package kubernetes
 
 import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,12 +16,14 @@ import (
 )
 
 // render returns what "helm template" prints for the values. These tests need no Kubernetes.
-func render(t *testing.T, values string) (string, error) {
+func render(t *testing.T, values string, flags ...string) (string, error) {
 	helm := interop.Need(t, "chart", func() (string, error) { return interop.CondaProgram("helm", "kubernetes-helm") })
 	dir := t.TempDir()
 	interop.Must(t, os.WriteFile(filepath.Join(dir, "values.yaml"), []byte(values), 0o644))
-	out, err := interop.Command(dir, helm, "template", "peregrine", interop.InRepository("deploy", "helm", "peregrine"),
-		"--set", "image.repository=peregrine,image.tag=test", "-f", "values.yaml").CombinedOutput()
+	cmd := interop.Command(dir, helm, "template", "peregrine", interop.InRepository("deploy", "helm", "peregrine"),
+		"--set", "image.repository=peregrine,image.tag=test", "-f", "values.yaml")
+	cmd.Args = append(cmd.Args, flags...)
+	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
@@ -83,6 +88,8 @@ func TestValuesReachTheObjects(t *testing.T) {
 	for values, want := range map[string][]string{
 		"": {`serviceAccountName: "peregrine"`, "kind: ServiceAccount", "totalReplicas=3", "name: HOME, value: /var/lib/peregrine"},
 
+		"brokerNames: 1": {`path: "/readyz?exclude=disk_full"`},
+
 		"serviceAccount: {existingName: mine}":                  {`serviceAccountName: "mine"`},
 		"serviceAccount: {annotations: {role: uploader}}":       {"role: uploader"},
 		"podLabels: {team: shop}\npriorityClassName: high":      {"team: shop", `priorityClassName: "high"`},
@@ -137,4 +144,70 @@ func TestReferencesPodMonitorSuitsALockedDownRelease(t *testing.T) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	testutil.Contains(t, "the objects", out, "kind: PodMonitor", "release: prometheus", "scheme: https", "name: peregrine-prometheus")
+}
+
+// mockKubernetes returns the file with which Helm finds an API server that has only pods. Each pod
+// is ready, unless states has "unready", "stopping" or "missing" for it.
+func mockKubernetes(t *testing.T, states map[string]string) (kubeconfig string) {
+	documents := map[string]string{"/version": `{"major": "1", "minor": "34", "gitVersion": "v1.34.0"}`, "/api": `{"versions": ["v1"]}`}
+	var groups []string
+	for version, kinds := range map[string]string{"v1": "Pod Secret ConfigMap Service ServiceAccount", "apps/v1": "StatefulSet",
+		"policy/v1": "PodDisruptionBudget", "networking.k8s.io/v1": "NetworkPolicy"} {
+		var resources []string
+		for kind := range strings.FieldsSeq(kinds) {
+			resources = append(resources, fmt.Sprintf(`{"name": "%ss", "kind": %q, "namespaced": true}`, strings.ToLower(kind), kind))
+		}
+		path := "/api/v1"
+		if group, _, ok := strings.Cut(version, "/"); ok {
+			path = "/apis/" + version
+			groups = append(groups, fmt.Sprintf(`{"name": %q, "versions": [{"groupVersion": %q, "version": "v1"}]}`, group, version))
+		}
+		documents[path] = fmt.Sprintf(`{"groupVersion": %q, "resources": [%s]}`, version, strings.Join(resources, ","))
+	}
+	documents["/apis"] = `{"groups": [` + strings.Join(groups, ",") + `]}`
+	for _, pod := range strings.Fields("peregrine-0 peregrine-1 peregrine-2 peregrine-b-0 peregrine-b-1 peregrine-b-2") {
+		const format = `{"apiVersion": "v1", "kind": "Pod", "metadata": {%s}, "status": {"conditions": [
+			{"type": "Ready", "status": %q}, {"type": "PodScheduled", "status": "True"}]}}`
+		documents["/api/v1/namespaces/default/pods/"+pod] = map[string]string{
+			"":         fmt.Sprintf(format, "", "True"),
+			"unready":  fmt.Sprintf(format, "", "False"),
+			"stopping": fmt.Sprintf(format, `"deletionTimestamp": "2027-01-01T00:00:00Z"`, "True"),
+		}[states[pod]]
+	}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if documents[r.URL.Path] == "" {
+			http.NotFound(w, r)
+			return
+		}
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprint(w, documents[r.URL.Path])
+	}))
+	t.Cleanup(server.Close)
+	kubeconfig = filepath.Join(t.TempDir(), "kubeconfig")
+	const format = "{current-context: c, contexts: [{name: c, context: {cluster: c}}], clusters: [{name: c, cluster: {server: '%s'}}]}"
+	interop.Must(t, os.WriteFile(kubeconfig, fmt.Appendf([]byte("---\n"), format, server.URL), 0o600))
+	return kubeconfig
+}
+
+func TestUpgradeStopsNoSecondPod(t *testing.T) {
+	const allowed = "kind: StatefulSet"
+	for _, c := range []struct {
+		states       map[string]string
+		values, want string
+	}{
+		{nil, "", allowed},
+		{map[string]string{"peregrine-0": "unready"}, "", "would stop peregrine-2 while peregrine-0 is not ready"},
+		{map[string]string{"peregrine-1": "missing"}, "", "while peregrine-1 is not ready"},
+		{map[string]string{"peregrine-1": "stopping"}, "", "while peregrine-1 is not ready"},
+		{map[string]string{"peregrine-b-1": "unready"}, "brokerNames: 2", "would stop peregrine-b-2"},
+		{map[string]string{"peregrine-0": "unready"}, "upgradeWithUnreadyPods: true", allowed},
+		{map[string]string{"peregrine-2": "unready"}, "", allowed},
+		{nil, "brokerNames: 3", allowed},
+	} {
+		out, err := render(t, c.values, "--is-upgrade", "--dry-run=server", "--disable-openapi-validation",
+			"--kubeconfig", mockKubernetes(t, c.states))
+		if (err == nil) != (c.want == allowed) || !strings.Contains(out, c.want) {
+			t.Errorf("%v with %q: want %q, got the error %v and:\n%.400s", c.states, c.values, c.want, err, out)
+		}
+	}
 }

@@ -53,6 +53,10 @@ clusterDomain: cluster.local
 # How long a pod that is stopping may keep forwarding for its clients. It is killed 30 s after that.
 graceSeconds: 45
 
+# An upgrade is refused if it would stop a pod while another pod of its broker name is not ready. Set this to true for one upgrade,
+# with --set, to accept that sends fail meanwhile.
+upgradeWithUnreadyPods: false
+
 persistence:
   # Kubernetes refuses a change of this value. docs/reference/chart.md says how to grow the volumes.
   size: 100Gi

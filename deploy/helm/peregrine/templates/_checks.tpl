@@ -9,6 +9,7 @@ file check the rest.
 {{- include "peregrine.checkService" . }}
 {{- include "peregrine.checkIdentity" . }}
 {{- include "peregrine.checkRunningPods" . }}
+{{- include "peregrine.checkReadyPods" . }}
 {{- include "peregrine.checkMonitoring" . }}
 {{- include "peregrine.checkPods" . }}
 {{- end }}
@@ -131,6 +132,32 @@ never becomes ready, while the other pods go on serving everyone.
       {{- if ne $isWanted (hasKey $volumes $value) }}
         {{- fail (printf "%s.existingSecret cannot be added or removed while the pods run, because secured and plain pods do not accept each other. Nothing was changed. Stop all pods with \"kubectl -n %s delete statefulset -l app.kubernetes.io/instance=%s,app.kubernetes.io/name=peregrine --cascade=foreground\", which keeps their volumes, and then repeat this command; see docs/operate/lock-down-kubernetes.md" $value $.Release.Namespace $.Release.Name) }}
       {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/*
+With podManagementPolicy Parallel, an update deletes pod 2 without regard to the other pods or to the disruption budget. If pod 0 or 1
+is down, sends would fail. An update while pod 2 itself is down stops no further pod, and is how a wrong value is corrected.
+*/}}
+{{- define "peregrine.checkReadyPods" }}
+{{- if not .Values.upgradeWithUnreadyPods }}
+  {{- range $broker := include "peregrine.brokers" . | fromYamlArray }}
+    {{- $unready := list }}
+    {{- range $i := until 3 }}
+      {{- $name := printf "%s-%d" $broker.set $i }}
+      {{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
+      {{- $isReady := false }}
+      {{- range dig "status" "conditions" list $pod }}
+        {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+      {{- end }}
+      {{- if or (not $isReady) (dig "metadata" "deletionTimestamp" "" $pod) }}
+        {{- $unready = append $unready $name }}
+      {{- end }}
+    {{- end }}
+    {{- if and $.Release.IsUpgrade $unready (not (has (print $broker.set "-2") $unready)) }}
+      {{- fail (printf "the upgrade would stop %s-2 while %s is not ready, so sends would fail. Nothing was changed. Repeat this command when all pods are ready, or accept the pause with --set upgradeWithUnreadyPods=true" $broker.set (first $unready)) }}
     {{- end }}
   {{- end }}
 {{- end }}

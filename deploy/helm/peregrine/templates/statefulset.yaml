@@ -132,7 +132,8 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 3
           readinessProbe:
-            httpGet: {path: /readyz, port: 10920}
+            # The volumes fill together, and the Services must still lead the consumers to the pods.
+            httpGet: {path: "/readyz?exclude=disk_full", port: 10920}
             periodSeconds: 1
             timeoutSeconds: 2
             # Longer than an election, and shorter than the 5 s after which a drained node sends its clients away.
