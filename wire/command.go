@@ -30,6 +30,7 @@ const (
 	VersionMaxReconsume     int32 = 121 // maxReconsumeTimes of a request overrides the group's
 	VersionStandardJSON     int32 = 401 // routes have quoted integer keys
 	VersionV5               int32 = 413 // compressed registrations include queue mappings; see also MisreadsRejection
+	VersionCorrectsOffsets  int32 = 473 // broadcasting Java consumers store an offset that the broker corrects
 	VersionGoAwayAfter      int32 = 475 // later clients understand GO_AWAY
 	flagResponse            int32 = 1
 	flagOneway              int32 = 2

@@ -25,6 +25,7 @@ type PullMessageHeader struct {
 	BrokerName           []byte
 	Physical             bool  // see LogicalField; it is not encoded
 	IsFromGoClient       bool  // see Command.IsFromGoClient; it is not encoded
+	IsFromOldJava        bool  // the client is older than VersionCorrectsOffsets; it is not encoded
 	MaxMsgBytes          int32 // sent by 5.x, not used by brokers
 	RequestSource        int32 // -1 client, 0 and up a proxy
 }
@@ -46,6 +47,7 @@ var pullFieldNames = [...]string{"consumerGroup", "topic", "queueId", "queueOffs
 // hot: 0 allocs without error.
 func (h *PullMessageHeader) Decode(c *Command) error {
 	*h = PullMessageHeader{IsFromGoClient: c.IsFromGoClient(), CommitOffset: -1, RequestSource: -1}
+	h.IsFromOldJava = c.Language == LanguageJava && c.Version < VersionCorrectsOffsets
 	seen := 0
 	for i := range c.ext.table {
 		e := &c.ext.table[i]

@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/tables/clients"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -84,4 +85,77 @@ func TestPullAheadOfItsHeartbeatIsServedOnlyIfItsConsumerFilters(t *testing.T) {
 	testutil.Equal(t, "a held pull before its heartbeat", outcome(s.Revalidate(&r)), "all messages")
 	subscribe("TAG", "B", 2)
 	testutil.Equal(t, "a held pull after its heartbeat", outcome(s.Revalidate(&r)), "filtered")
+}
+
+func TestMemberWithOnlyAFingerprintFiltersItsTagsItself(t *testing.T) {
+	f := open(t, faultfs.New(), "enablePropertyFilter=true")
+	f.put("ab")
+	heartbeat := func(conn clients.ConnID, subscriptions ...wire.SubscriptionData) {
+		f.clients.Heartbeat(&clients.Heartbeat{Client: clients.Client{Conn: conn, ID: fmt.Sprint(conn)}, Fingerprint: 7,
+			Consumers: []wire.ConsumerData{{GroupName: "G", SubscriptionDataSet: subscriptions}}, WithoutSub: subscriptions == nil})
+	}
+	tags := func(expression string) wire.SubscriptionData {
+		subscription, _ := wire.BuildSubscription("T", expression, "TAG")
+		subscription.SubVersion = 5
+		return subscription
+	}
+	pull := func(conn clients.ConnID, expressionType string) (*Request, *wire.Error) {
+		r := &Request{Conn: conn}
+		_, err := f.Accept(&wire.PullMessageHeader{ConsumerGroup: []byte("G"), Topic: []byte("T"), MaxMsgNums: 32, SubVersion: 1,
+			ExpressionType: []byte(expressionType)}, false, r)
+		return r, err
+	}
+
+	heartbeat(1)
+	for conn, expressionTypes := range map[clients.ConnID][]string{1: {"SQL92", ""}, 2: {"TAG"}} {
+		for _, expressionType := range expressionTypes {
+			if _, err := pull(conn, expressionType); err == nil || err.Code != wire.ResponseSubscriptionNotExist {
+				t.Errorf("a pull of type %q on connection %d: %v", expressionType, conn, err)
+			}
+		}
+	}
+	held, err := pull(1, "TAG")
+	if err != nil {
+		t.Fatal(err)
+	}
+	expect := func(want string) {
+		t.Helper()
+		if _, err := f.Revalidate(held); err != nil {
+			t.Fatal(err)
+		}
+		f.expect(held, store.NonBlocking, want)
+	}
+	expect("0 FOUND [ab] 2")
+	heartbeat(2, tags("b"))
+	expect("0 FOUND [ab] 2")
+	heartbeat(2, tags("a"))
+	heartbeat(1, tags("a"))
+	expect("0 FOUND [a] 2")
+}
+
+func TestBroadcastingPushConsumerMovesInPlace(t *testing.T) {
+	for _, c := range []struct {
+		model, consumeType string
+		isOldJava, isSlave bool
+		offset             int64
+		want               string
+	}{
+		{wire.ModelBroadcasting, wire.ConsumePassively, false, false, -1, "20 OFFSET_TOO_SMALL [] 0"},
+		{wire.ModelBroadcasting, wire.ConsumePassively, true, false, 9, "20 OFFSET_OVERFLOW_BADLY [] 2"},
+		{wire.ModelBroadcasting, wire.ConsumePassively, false, false, 9, "21 OFFSET_OVERFLOW_BADLY [] 2"},
+		{wire.ModelBroadcasting, wire.ConsumePassively, true, true, 9, "20 OFFSET_OVERFLOW_BADLY [] 9"},
+		{wire.ModelBroadcasting, wire.ConsumeActively, true, false, -1, "21 OFFSET_TOO_SMALL [] 0"},
+		{wire.ModelClustering, wire.ConsumePassively, true, false, -1, "21 OFFSET_TOO_SMALL [] 0"},
+	} {
+		f := open(t, faultfs.New(), "slaveReadEnable=true")
+		f.put("ab")
+		f.clients.Heartbeat(&clients.Heartbeat{Client: clients.Client{Conn: 1},
+			Consumers: []wire.ConsumerData{{GroupName: "G", MessageModel: c.model, ConsumeType: c.consumeType}}})
+		h := brokertest.PullHeader("T", 0, c.offset, "*")
+		h.ConsumerGroup = []byte("G")
+		h.IsFromOldJava = c.isOldJava
+		r := f.accept(h)
+		f.slave.Store(c.isSlave)
+		f.expect(r, store.NonBlocking, c.want)
+	}
 }

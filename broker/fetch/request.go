@@ -1,6 +1,7 @@
 package fetch
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"time"
@@ -51,6 +52,8 @@ type Request struct {
 	inline         bool
 	subVersion     int64
 	isFromGoClient bool   // see mayServeUnfiltered and Shutdown
+	isFromOldJava  bool   // see movesInPlace
+	namesTags      bool   // the pull says that its filter is of tags
 	wasHeld        bool   // Park has been called
 	skipped        bool   // Skip has moved Offset
 	rewound        Status // the response if rewindIfStale has moved Offset, and else StatusFound
@@ -222,6 +225,8 @@ func (s *Service) fill(r *Request, h *wire.PullMessageHeader, topic *topics.Topi
 	r.Count = int(h.MaxMsgNums)
 	r.subVersion = h.SubVersion
 	r.isFromGoClient = h.IsFromGoClient
+	r.isFromOldJava = h.IsFromOldJava
+	r.namesTags = bytes.Equal(h.ExpressionType, tagType)
 	r.TopicSysFlag = topic.Config().TopicSysFlag
 	r.Suspend = s.suspendOf(h)
 	s.findQueue(r)
@@ -335,6 +340,9 @@ func (s *Service) Revalidate(r *Request) (forbidden int32, err *wire.Error) {
 	}
 	h := wire.PullMessageHeader{ConsumerGroup: r.group.NameBytes(), Topic: r.topic.NameBytes(), SubVersion: r.subVersion,
 		IsFromGoClient: r.isFromGoClient}
+	if r.namesTags {
+		h.ExpressionType = tagType
+	}
 	r.filter, forbidden, err = s.heartbeatFilter(&h, r.Conn, r.topic, r.group.Config())
 	return forbidden, err
 }
@@ -396,9 +404,15 @@ func (s *Service) heartbeatFilter(
 		return nil, forbiddenSubscription, wire.NewError(wire.ResponseNoPermission,
 			"the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
 	}
-	member, _ := group.InterestOf(conn)
+	member, isMember := group.InterestOf(conn)
 	if member.Rejection != nil {
 		return nil, 0, member.Rejection
+	}
+	// After a restart, the first heartbeat of a Java client may have only a fingerprint, and its
+	// subscriptions come up to 30 s later. Its pulls name the type of its filter, and it checks
+	// tags itself. The filter of another member could skip messages that this member wants.
+	if isMember && member.Subscriptions == nil && bytes.Equal(h.ExpressionType, tagType) {
+		return unfiltered, 0, nil
 	}
 	subscription := cmp.Or(member.Subscriptions[topic.Name()], group.Subscription(h.Topic))
 	if subscription == nil {
@@ -427,6 +441,8 @@ func (s *Service) heartbeatFilter(
 	}
 	return &subscription.Matcher, 0, nil
 }
+
+var tagType = []byte(wire.ExpressionTag)
 
 var unfiltered = &filter.NewSubscription(wire.SubscriptionData{SubString: "*"}).Matcher
 

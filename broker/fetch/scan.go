@@ -74,11 +74,29 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 		err = s.scan(r, mode, res)
 	}
 	res.Code = res.Status.code(r.Offset)
+	if res.Code == wire.ResponsePullOffsetMoved && s.movesInPlace(r, res) {
+		res.Code = wire.ResponsePullRetryImmediately
+	}
 	res.Suggested = 0 // the master
 	if s.config.Load().SlaveReadEnable {
 		s.suggestBroker(r, res)
 	}
 	return err
+}
+
+// movesInPlace reports whether a consumer that must move to res.Next is simply told to pull
+// there. After code 21, a push consumer drops the queue for about 20 s. An old Java client that
+// broadcasts then reads its former offset from its file again, and may never get further. A newer
+// client still gets code 21 for a step back, because only that lowers the offset in its file.
+//
+// hot: 0 allocs.
+func (s *Service) movesInPlace(r *Request, res *Result) bool {
+	group := s.clients.LookupGroup(r.group.NameBytes())
+	if group == nil || !group.Broadcasting() || group.Settings().ConsumeType != wire.ConsumePassively {
+		return false
+	}
+	// A slave refers the consumer to the master; see suggestBroker.
+	return !s.slave.Load() && (res.Status == StatusOffsetTooSmall || r.isFromOldJava)
 }
 
 // IsRecent reports whether r begins among the newest units of its queue, at a record that is in

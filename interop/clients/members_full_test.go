@@ -4,6 +4,7 @@ package clients
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,17 +17,22 @@ import (
 
 // These tests show with real clients that a group skips nothing that it has asked for. The programs
 // Members.java, go/members and sdk/go/members read lines such as "push MEMBER GROUP TOPIC FILTER
-// NAMESPACE" and "stop MEMBER", and answer as Lite.java does. The first word may also be lite or
-// grpc. Each delivery prints "got GROUP MEMBER TOPIC BODY".
+// NAMESPACE" and "stop MEMBER", and answer as Lite.java does. The first word may also be lite,
+// grpc, broadcast, or short and shortpop for heartbeats with only a fingerprint. Each delivery
+// prints "got GROUP MEMBER TOPIC BODY".
 
 // memberRun is a broker with one of those programs.
 type memberRun struct {
 	*consumerRun
 	broker *interop.Peregrine
 	kind   string
+	// nameServer is where a Remoting client of Java looks for its routes.
+	nameServer string
+	slave      *interop.Peregrine // nil in most runs
 }
 
-// eachClient runs a test for each client, which is a kind of consumer and a version or "go".
+// eachClient runs a test for each client, which is a kind of consumer and a version or "go". With
+// "-proxy" after the version, the client goes through a proxy. With "-slave", see addSlave.
 func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients ...string) {
 	interop.PeregrineOnly(t)
 	t.Parallel()
@@ -34,8 +40,21 @@ func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients .
 		t.Run(client, func(t *testing.T) {
 			t.Parallel()
 			kind, version, _ := strings.Cut(client, "-")
-			broker := interop.StartBroker(t, interop.BrokerConfig{Name: "members", Values: conf}, true).(*interop.Peregrine)
-			r := &memberRun{newConsumerRun(t, broker.NameServer()), broker, kind}
+			values := interop.Conf{}
+			version, hasSlave := strings.CutSuffix(version, "-slave")
+			if hasSlave {
+				values = interop.Conf{"brokerRole": "SYNC_MASTER", "totalReplicas": "2", "slaveReadEnable": "true"}
+			}
+			maps.Copy(values, conf)
+			broker := interop.StartBroker(t, interop.BrokerConfig{Name: "members", Values: values}, true).(*interop.Peregrine)
+			r := &memberRun{newConsumerRun(t, broker.NameServer()), broker, kind, broker.NameServer(), nil}
+			version, isProxied := strings.CutSuffix(version, "-proxy")
+			if isProxied {
+				r.nameServer, _ = interop.LaunchProxy(t, broker.NameServer())
+			}
+			if hasSlave {
+				r.addSlave()
+			}
 			r.launchMembers(version)
 			run(r)
 		})
@@ -47,7 +66,7 @@ func (r *memberRun) launchMembers(version string) {
 	if version != "go" {
 		remoting := interop.Need(t, "members", func() (string, error) { return interop.Tools.ClientClassPath(version) })
 		sdk := interop.Need(t, "members", func() (string, error) { return interop.Tools.SDKJars("5.2.2") })
-		r.launch(sdk+":"+remoting, filepath.Join(interop.Tools.Root, "java", "Members.java"), r.broker.NameServer(), r.broker.GRPCAddr())
+		r.launch(sdk+":"+remoting, filepath.Join(interop.Tools.Root, "java", "Members.java"), r.nameServer, r.broker.GRPCAddr())
 		return
 	}
 	source := map[string]string{"push": "go/members", "grpc": "sdk/go/members"}[r.kind]

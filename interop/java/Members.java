@@ -13,6 +13,7 @@ import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /**
@@ -67,7 +68,7 @@ public final class Members {
         } else if (words[0].equals("lite")) {
             RUNNING.put(member.name, startLite(member, nameServer));
         } else {
-            RUNNING.put(member.name, startPush(member, nameServer));
+            RUNNING.put(member.name, startPush(member, nameServer, words[0]));
         }
     }
 
@@ -83,13 +84,24 @@ public final class Members {
             .build();
     }
 
-    private static AutoCloseable startPush(Member member, String nameServer) throws Exception {
+    private static AutoCloseable startPush(Member member, String nameServer, String kind) throws Exception {
         DefaultMQPushConsumer consumer = new DefaultMQPushConsumer(member.group);
         consumer.setNamesrvAddr(nameServer);
         consumer.setInstanceName(member.name);
         consumer.setAwaitTerminationMillisWhenShutdown(60_000);
         if (!member.namespace.isEmpty()) {
             consumer.getClass().getMethod("setNamespaceV2", String.class).invoke(consumer, member.namespace); // 4.9.4 lacks it
+        }
+        if (kind.equals("broadcast")) {
+            // MessageModel is in another package in each major version.
+            Class<?> model = consumer.getMessageModel().getClass();
+            consumer.getClass().getMethod("setMessageModel", model).invoke(consumer, model.getField("BROADCASTING").get(null));
+            consumer.setConsumeFromWhere(ConsumeFromWhere.CONSUME_FROM_FIRST_OFFSET);
+        } else if (kind.startsWith("short")) {
+            consumer.getClass().getMethod("setUseHeartbeatV2", boolean.class).invoke(consumer, true);
+            consumer.getClass().getMethod("setClientRebalance", boolean.class).invoke(consumer, !kind.equals("shortpop"));
+            // A regular heartbeat would bring the subscriptions, and so hide a broker that waits for them.
+            consumer.setHeartbeatBrokerInterval(3_600_000);
         }
         consumer.subscribe(member.topic, member.filter);
         consumer.registerMessageListener((MessageListenerConcurrently) (messages, context) -> {
