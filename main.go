@@ -9,7 +9,7 @@ import (
 )
 
 // version is set by release builds with -ldflags "-X main.version=...". If it is empty, the
-// version comes from Go's build information.
+// version is the one in perf/version.go.
 var version string
 
 func main() {

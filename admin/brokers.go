@@ -48,7 +48,8 @@ type BrokerStatus struct {
 	Broker      string  `json:"broker"`
 	ID          int64   `json:"id"`
 	Addr        string  `json:"addr"`
-	Version     string  `json:"version"`
+	Version     string  `json:"version"`           // of Apache RocketMQ, or that which peregrine emulates
+	Release     string  `json:"release,omitempty"` // of peregrine
 	InRate      float64 `json:"inRate"`
 	OutRate     float64 `json:"outRate"`
 	DiskPercent int     `json:"diskPercent"`
@@ -71,6 +72,7 @@ func (c *Client) Status(ctx context.Context, b Server) (BrokerStatus, error) {
 	}{true})
 	s := BrokerStatus{Cluster: b.Cluster, Broker: b.Name, ID: b.ID, Addr: b.Addr,
 		Version: strings.ReplaceAll(strings.TrimPrefix(info["brokerVersionDesc"], "V"), "_", "."),
+		Release: info["peregrineRelease"],
 		InRate:  FirstNumber(info["putTps"]), OutRate: FirstNumber(info["getTransferredTps"]),
 		DiskPercent: int(math.Round(100 * FirstNumber(info["commitLogDiskRatio"]))), BootTime: int64(FirstNumber(info["bootTimestamp"])),
 		In: int64(FirstNumber(info["msgPutTotalTodayNow"])), Out: int64(FirstNumber(info["msgGetTotalTodayNow"]))}

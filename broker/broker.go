@@ -31,6 +31,7 @@ import (
 type Options struct {
 	Config     *config.Live
 	ConfigFile string // the broker.conf to which setting changes are saved; may be empty
+	Release    string // of peregrine, such as 0.1.0
 	FS         sysio.FS
 	Store      *store.Store
 	// Gateway is that of the Broker which this one replaces, with its ports and clients, or nil.
@@ -90,6 +91,7 @@ type environment struct {
 	logger    *slog.Logger
 	fatal     func(error)
 	bootTime  message.Millis
+	release   string
 }
 
 func (e *environment) configDir() string { return filepath.Join(e.cfg.StorePathRootDir, "config") }
@@ -104,6 +106,7 @@ func New(o Options) (_ *Broker, err error) {
 		environment: environment{
 			cfg: o.Config.Get(), live: o.Config, file: o.ConfigFile, console: o.ConsoleView, fs: o.FS, store: o.Store,
 			storeHost: message.HostOf(o.StoreHost), limits: o.Limits, logger: o.Logger, fatal: o.Fatal, bootTime: o.Store.Now(),
+			release: o.Release,
 		},
 		frontEnds: frontEnds{namesrv: o.Nameserver, gateway: newGateway(o), network: o.Network, peers: o.Security.Peers},
 		scheduler: loop.NewGroup(context.Background()),

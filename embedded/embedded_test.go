@@ -2,8 +2,10 @@ package embedded
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -17,7 +19,9 @@ import (
 
 	"peregrine/cli"
 	"peregrine/internal/config"
+	"peregrine/internal/testutil"
 	"peregrine/node"
+	"peregrine/perf"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -168,6 +172,19 @@ func hasRoute(t *testing.T, b *Broker, topic string) bool {
 	r, err := conn.Do(request, time.Minute)
 	must(t, err)
 	return r.Code == 0
+}
+
+func TestClusterAndMetricsNameTheRelease(t *testing.T) {
+	b := ForTest(t, Options{})
+	release := perf.Release(perf.Version(""))
+	expect(t, b, "cluster", " peregrine-"+release+" ")
+	expect(t, b, "cluster --json", `"`+release+`"`)
+	response, err := http.Get(b.ConsoleURL() + "metrics")
+	must(t, err)
+	defer response.Body.Close()
+	page, err := io.ReadAll(response.Body)
+	must(t, err)
+	testutil.Contains(t, "the metrics", string(page), `peregrine_build_info{version="`+release+`"} 1`)
 }
 
 func TestTopicsOnFirstUse(t *testing.T) {

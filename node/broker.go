@@ -309,6 +309,7 @@ func (n *Node) open() (Failure, error) {
 		Ledgers:   n.ledgers(),
 		StoreHost: n.storeHost, Registrar: n.registrar, Security: n.security, TLS: n.tls, Network: n.machine.Network,
 		Objects: n.machine.Objects,
+		Release: perf.Release(n.options.Version),
 		Fatal:   func(err error) { n.fatalOnce.Do(func() { n.fatal <- err }) }}
 	if n.namesrv != nil {
 		options.Nameserver = n.namesrv

@@ -261,6 +261,9 @@ func (n *Node) explicit(key string) bool {
 
 // registerProcess registers the metrics that every process has.
 func (n *Node) registerProcess(r *perf.Registry) {
+	r.Series("peregrine_build_info", "always 1, with the running release as the label version", false, func(add func(string, float64)) {
+		add(perf.Labels("", "version", perf.Release(n.options.Version)), 1)
+	})
 	n.registerTLS(r)
 	n.controller.register(r)
 }

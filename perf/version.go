@@ -5,22 +5,29 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
+	"strings"
 )
 
+// sourceRelease is the newest release in CHANGELOG.md, with a suffix if unreleased changes precede
+// it. A test compares the two.
+const sourceRelease = "0.6.0+unreleased"
+
 // Version describes the build, for example `peregrine 0.1.0 (1a2b3c4d5e6f, go1.27, linux/amd64)`.
-// stamped is the version set at link time. If it is empty, the module version is used.
+// stamped is the version set at link time, and may be empty.
 func Version(stamped string) string {
-	version, revision := stamped, ""
+	release, revision := cmp.Or(stamped, sourceRelease), ""
 	if info, ok := debug.ReadBuildInfo(); ok {
-		version = cmp.Or(version, info.Main.Version)
 		for _, s := range info.Settings {
 			if s.Key == "vcs.revision" && len(s.Value) >= 12 {
 				revision = s.Value[:12] + ", "
 			}
 		}
 	}
-	if version == "" || version == "(devel)" {
-		version = "development build"
-	}
-	return fmt.Sprintf("peregrine %s (%s%s, %s/%s)", version, revision, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	return fmt.Sprintf("peregrine %s (%s%s, %s/%s)", release, revision, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+}
+
+// Release returns the release in a result of Version, such as 0.1.0.
+func Release(version string) string {
+	release, _, _ := strings.Cut(strings.TrimPrefix(version, "peregrine "), " (")
+	return release
 }

@@ -50,7 +50,11 @@ func brokerCells(s *admin.BrokerStatus) []any {
 	if s.Error != "" {
 		return []any{s.Cluster, s.Broker, s.ID, s.Addr, "", "", "", "", "down"}
 	}
-	return []any{s.Cluster, s.Broker, s.ID, s.Addr, s.Version, rate(s.InRate), rate(s.OutRate), fmt.Sprint(s.DiskPercent, "%"),
+	version := s.Version
+	if s.Release != "" {
+		version = "peregrine-" + s.Release
+	}
+	return []any{s.Cluster, s.Broker, s.ID, s.Addr, version, rate(s.InRate), rate(s.OutRate), fmt.Sprint(s.DiskPercent, "%"),
 		max(time.Since(time.UnixMilli(s.BootTime)), 0).Round(time.Second)}
 }
 

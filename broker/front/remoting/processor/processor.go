@@ -109,6 +109,7 @@ type Deps struct {
 	Stalls func() stalls.Report
 	// Slowed returns the clients that have lately been slowed. It may be nil.
 	Slowed    func() []wire.SlowedClient
+	Release   string // of peregrine
 	Boot      message.Millis
 	Logger    *slog.Logger
 	Now       func() message.Millis

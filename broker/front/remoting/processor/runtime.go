@@ -113,13 +113,15 @@ func (s *service) addCPUTime(r *Request, info map[string]string) {
 	}
 }
 
-// addSlowed adds wire.RuntimeSlowed and wire.RuntimeBusyTimes, likewise only on request.
+// addSlowed adds wire.RuntimeSlowed, wire.RuntimeBusyTimes and the release, likewise only on
+// request.
 func (s *service) addSlowed(r *Request, info map[string]string) {
 	if _, asked := r.Cmd.GetExt(wire.RuntimeSlowed); asked && s.Slowed != nil {
 		text, _ := json.Marshal(s.Slowed()) // strings and numbers cannot fail
 		info[wire.RuntimeSlowed] = string(text)
 		text, _ = json.Marshal(s.BusyTimes())
 		info[wire.RuntimeBusyTimes] = string(text)
+		info["peregrineRelease"] = s.Release
 	}
 }
 
