@@ -59,8 +59,9 @@ type calculation struct {
 	DiskRate       float64 `json:"diskRate"`   // bytes/s that are written
 	DiskPerDay     float64 `json:"diskPerDay"`
 	PageCacheBytes float64 `json:"pageCacheBytes"`
-	DiskRatio      float64 `json:"diskRatio"`    // usage at which the broker deletes early
-	DiskDays       float64 `json:"diskDays"`     // until DiskBytes reaches that usage
+	DiskRatio      float64 `json:"diskRatio"` // the usage for which NeedsDiskBytes plans
+	DiskFreeBytes  float64 `json:"diskFreeBytes"`
+	DiskDays       float64 `json:"diskDays"`     // until the broker deletes unexpired files or rejects sends
 	ReservedDays   float64 `json:"reservedDays"` // fileReservedTime
 
 	// The machine that the workload needs.
@@ -72,6 +73,8 @@ type calculation struct {
 	NeedsDiskBytes   float64 `json:"needsDiskBytes"`
 	// Resources has each resource of the broker's machine whose size is known, the fullest first.
 	Resources []resource `json:"resources"`
+
+	diskRule string // what happens after DiskDays, and at which usage
 }
 
 type resource struct {
@@ -245,12 +248,45 @@ func (b brokerState) number(key string, otherwise float64) float64 {
 	return otherwise
 }
 
-// diskBytes returns the size of the log's disk, or 0 if the broker does not report it.
-func (b brokerState) diskBytes() float64 {
+// disk returns what is used of the log's disk, and what the broker may still use. Both are 0 if the
+// broker does not report them.
+func (b brokerState) disk() (used, free float64) {
 	// The entry looks like "Total : 251.0 GiB, Free : 56.0 GiB."
-	total, _, _ := strings.Cut(strings.TrimPrefix(b["commitLogDirCapacity"], "Total : "), ",")
-	size, _ := humanize.ParseBytes(total)
-	return float64(size)
+	totalText, freeText, _ := strings.Cut(strings.TrimPrefix(b["commitLogDirCapacity"], "Total : "), ", Free : ")
+	total, _ := humanize.ParseBytes(totalText)
+	unused, _ := humanize.ParseBytes(strings.TrimSuffix(freeText, "."))
+	// Only peregrine tells how much of the unused space is not reserved for root.
+	return float64(total) - float64(unused), b.number("peregrineUsableBytes", float64(unused))
+}
+
+// diskLimit is a setting of the broker, with the meaning of its value "auto".
+type diskLimit struct {
+	key                       string
+	autoPercent, autoFloorGiB float64
+	effect                    string
+}
+
+// forecastDisk calculates when the disk reaches the first limit at which the broker acts, as
+// store/diskspace.go sets it. A disk that --disk describes is empty.
+func (k *calculation) forecastDisk(broker brokerState) {
+	limit := diskLimit{"diskSpaceCleanForciblyRatio", 85, 8, "early deletion starts"}
+	if broker["cleanFileForciblyEnable"] == "false" {
+		limit = diskLimit{"diskSpaceWarningLevelRatio", 90, 4, "sends are rejected"}
+	}
+	used := 0.0
+	k.DiskFreeBytes = k.DiskBytes
+	if k.DiskBytes == 0 {
+		used, k.DiskFreeBytes = broker.disk()
+		k.DiskBytes = used + k.DiskFreeBytes
+	}
+	ratio := broker.number(limit.key, limit.autoPercent) / 100
+	room := k.DiskBytes*ratio - used
+	k.diskRule = limit.effect + " at " + percent(ratio)
+	if broker[limit.key] == "auto" {
+		room = max(room, k.DiskFreeBytes-limit.autoFloorGiB*(1<<30))
+		k.diskRule += fmt.Sprintf(" and under %v GiB free", limit.autoFloorGiB)
+	}
+	k.DiskDays = max(room, 0) / k.DiskPerDay
 }
 
 func (c *capacity) calculate(o *Options, broker brokerState) {
@@ -269,12 +305,11 @@ func (c *capacity) calculate(o *Options, broker brokerState) {
 	}
 	perMessage := c.LogBytes + k.QueueBytes + k.IndexBytes
 	k.AverageRate = cmp.Or(k.AverageRate, c.Rate)
-	k.DiskBytes = cmp.Or(k.DiskBytes, broker.diskBytes())
 	k.DiskRate = perMessage * c.Rate
 	k.DiskPerDay = perMessage * k.AverageRate * secondsPerDay
 	k.PageCacheBytes = k.DiskRate * k.Lag.Seconds()
 	k.DiskRatio = broker.number("diskMaxUsedSpaceRatio", 75) / 100
-	k.DiskDays = k.DiskBytes * k.DiskRatio / k.DiskPerDay
+	k.forecastDisk(broker)
 	k.ReservedDays = broker.number("fileReservedTime", 72) / 24
 	k.NeedsDiskBytes = k.DiskPerDay * k.ReservedDays / k.DiskRatio
 	k.NeedsMemoryBytes = processBytes + k.PageCacheBytes
@@ -361,8 +396,7 @@ func (k *calculation) table() table.Writer {
 	row("disk throughput", bytesText(k.DiskRate)+"/s", "twice that with SYNC_FLUSH")
 	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9), "at "+grouped(int64(k.AverageRate))+" messages/s (--plan-rate)")
 	if k.DiskBytes > 0 {
-		row("disk fills in", digits3(k.DiskDays)+" days",
-			fmt.Sprintf("%s (--disk); early deletion starts at %s", bytesText(k.DiskBytes), percent(k.DiskRatio)))
+		row("disk fills in", digits3(k.DiskDays)+" days", bytesText(k.DiskFreeBytes)+" free (--disk); "+k.diskRule)
 	}
 	row("page cache", bytesText(k.PageCacheBytes), fmt.Sprintf("for consumers that are %v behind (--lag)", k.Lag))
 	return t

@@ -110,6 +110,9 @@ func (s *service) addCPUTime(r *Request, info map[string]string) {
 		info[key] = number(used.Utime.Nano() + used.Stime.Nano())
 		info["peregrineCores"] = number(int64(sysio.CPUCount()))
 		info["peregrineMemoryBytes"] = number(budget.TotalMemory())
+		if u, err := s.FS.DiskUsage(s.Store.LogDir()); err == nil {
+			info["peregrineUsableBytes"] = number(u.Usable)
+		}
 	}
 }
 
