@@ -16,7 +16,9 @@ import (
 func TestProfilesAreSavedWithReport(t *testing.T) {
 	profiles := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.RequestURI() == "/debug/pprof/profile?seconds=1" {
-			_ = cpuProfile(exampleStacks).Write(w)
+			long := cpuProfile(exampleStacks)
+			long.Scale(1e8) // so that each cost has enough samples to be printed
+			_ = long.Write(w)
 			return
 		}
 		fmt.Fprint(w, r.URL.Path, " ", r.FormValue("seconds"))

@@ -189,11 +189,18 @@ func (n *flameNode) prune(leastNs float64) {
 	}
 }
 
+// costMin is ten samples of Go's profiler. Which functions get fewer is mostly chance.
+const costMin = 100 * time.Millisecond
+
 // costTable applies the profile's shares to the measured CPU time, since the profile may cover only
 // a part of the run.
 func (rep *Report) costTable() table.Writer {
 	t := newTable("top costs in "+short(int64(rep.Profile.Sampled))+" of broker CPU", "called from", "share", "per message")
 	for _, c := range rep.Profile.Top {
+		if time.Duration(c.Share*float64(rep.Profile.Sampled)).Round(time.Millisecond) < costMin {
+			t.AppendRow(table.Row{"(others have too few samples; raise --rate or --duration)", "", "", ""})
+			break
+		}
 		each := shortCPU(c.Share * rep.cpuPerMessage())
 		t.AppendRow(table.Row{c.Function, c.Caller, fmt.Sprintf("%.1f %%", 100*c.Share), each})
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/pprof/profile"
 )
@@ -94,4 +95,12 @@ func FuzzProfile(f *testing.F) {
 			t.Errorf("%+v, %v", p, err)
 		}
 	})
+}
+
+func TestCostsWithFewSamplesAreNotPrinted(t *testing.T) {
+	rep := &Report{Profile: &Profile{Sampled: 340 * time.Millisecond, Top: []Cost{{"often", "", 10.0 / 34}, {"once", "", 1.0 / 34}}}}
+	text := rep.costTable().Render()
+	if !strings.Contains(text, "often") || strings.Contains(text, "once") || !strings.Contains(text, "too few samples") {
+		t.Errorf("the table is:\n%s", text)
+	}
 }
