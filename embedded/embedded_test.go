@@ -190,7 +190,7 @@ func TestClusterAndMetricsNameTheRelease(t *testing.T) {
 func TestTopicsOnFirstUse(t *testing.T) {
 	b := ForTest(t, Options{Topics: []Topic{{Name: "typed", Type: "NORMAL"}}})
 	for topic, want := range map[string]bool{"orders": true, "%RETRY%g": false, "rmq_sys_x": false, "RMQ_SYS_TRACE_TOPIC": false,
-		"a.b": false} {
+		"a.b": false, "%DLQ%billing": true, "%DLQ%": false, "%DLQ%a.b": false} {
 		if got := hasRoute(t, b, topic); got != want {
 			t.Errorf("route of %s: %v", topic, got)
 		}

@@ -1,6 +1,8 @@
 package grpc
 
 import (
+	"time"
+
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	"peregrine/broker/tables/topics"
@@ -47,3 +49,10 @@ func (s *Server) bindOnFirstUse(settings *pb.Settings) error {
 	group.Attributes = map[string]string{"+lite.bind.topic": parent}
 	return s.Groups.Update(account.None, group).OrNil()
 }
+
+// devPollingMax is how long a receive waits if stopsQuickly.
+const devPollingMax = 500 * time.Millisecond
+
+// stopsQuickly reports whether r is of a push consumer in development mode. Such a consumer waits
+// for its open receives when it stops, which would add a long poll to each test.
+func (r *receiver) stopsQuickly() bool { return !r.isSimple && r.call.conn.server.Config.Get().Dev }

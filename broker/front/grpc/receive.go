@@ -278,6 +278,9 @@ func (r *receiver) pollingTime() (time.Duration, error) {
 		wait = left - c.session.requestTimeout/2
 		c.session.mu.Unlock()
 	}
+	if r.stopsQuickly() {
+		pollingMax = min(pollingMax, devPollingMax)
+	}
 	return min(max(wait, pollingMin), pollingMax, left-pollingMargin), nil
 }
 
@@ -373,6 +376,9 @@ func (r *receiver) Respond(err *wire.Error) {
 		c.fail(err)
 	case c.session.revoked.Load():
 		c.fail(errRevoked)
+	case r.stopsQuickly() && !c.session.isOver():
+		// After MESSAGE_NOT_FOUND, the Go SDK counts the receive as open for ever.
+		c.respondWithoutMessages(statusOK)
 	default:
 		c.respondWithoutMessages(statusNoMessage)
 	}

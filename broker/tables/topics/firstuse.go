@@ -14,10 +14,16 @@ import (
 // firstUseQueues is the number of queues that clients ask for when a send creates a topic.
 const firstUseQueues = 4
 
-// CreateOnFirstUse creates an ordinary topic without a type, if the settings say so. It may block.
-// After a failure the topic is missing, which the caller reports.
+// CreateOnFirstUse creates an ordinary topic without a type, or a dead letter topic, if the
+// settings say so. It may block. After a failure the topic is missing, which the caller reports.
 func (t *Table) CreateOnFirstUse(name string) {
-	if t.settings.Load().OnFirstUse && t.Find(name) == nil && t.isOrdinary(name) {
+	if !t.settings.Load().OnFirstUse || t.Find(name) != nil {
+		return
+	}
+	// A test subscribes to the dead letters of its group before the first message fails.
+	if group, isDeadLetters := strings.CutPrefix(name, wire.DLQPrefix); isDeadLetters && group != "" {
+		_, _ = t.CreateDeadLetterTopic(account.None, group)
+	} else if t.isOrdinary(name) {
 		_, _ = t.CreateOnSend(SendCreation{Topic: name, DefaultTopic: wire.AutoCreateTopic, QueueNums: firstUseQueues})
 	}
 }

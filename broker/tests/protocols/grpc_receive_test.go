@@ -143,6 +143,31 @@ func TestGRPCEmptyPollEndsBeforeItsDeadline(t *testing.T) {
 	})
 }
 
+// A push consumer waits for its open receives when it stops.
+func TestGRPCPushConsumerPollsBrieflyInDevelopmentMode(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		isDev, isPush bool
+		want          string
+	}{
+		{true, true, "OK after 500ms"},
+		{true, false, "MESSAGE_NOT_FOUND after 20s"},
+		{false, true, "MESSAGE_NOT_FOUND after 20s"},
+	} {
+		InVirtualTime(t, func(t *testing.T) {
+			b := Start(t, WithGRPC(), With(fmt.Sprint("peregrine.dev=", c.isDev)))
+			b.AddTopic("T", "", 1)
+			client, r := b.DialGRPC("c"), ReceiveOf("T", "G")
+			client.Settings(Subscribing("G", "T", "*"))
+			r.AutoRenew = c.isPush
+			began := time.Now()
+			status, _, err := client.Poll(context.WithoutCancel(client.Ctx), r)
+			testutil.Equal(t, "the error of the receive", err, nil)
+			testutil.Equal(t, fmt.Sprint(c), fmt.Sprint(status.GetCode(), " after ", time.Since(began).Truncate(time.Second/2)), c.want)
+		})
+	}
+}
+
 func TestGRPCRetriesAndDeadLetters(t *testing.T) {
 	t.Parallel()
 	b := Start(t, WithGRPC())
