@@ -62,7 +62,12 @@ function openDialog(title, action, labels, fixed, select = values => values) {
 }
 
 function showDialog(title, form) {
-  const dialog = set(el("dialog", form), {ariaLabel: title, onclose: () => dialog.remove()});
+  const opener = document.activeElement, dialog = set(el("dialog", form), {ariaLabel: title});
+  dialog.onclose = () => {
+    dialog.remove();
+    // The change may have removed or hidden the button that has opened the dialog.
+    (opener.checkVisibility() ? opener : document.querySelector("main")).focus({preventScroll: true});
+  };
   document.body.append(dialog);
   dialog.showModal();
   return dialog;

@@ -43,6 +43,9 @@ export function position(text) {
   return isDay && !Number.isNaN(date.getTime()) ? date.toISOString() : text;
 }
 
+// typed undoes position, so that a form shows a time as the user has entered it.
+export const typed = text => (/^\d{4}-.*Z$/.test(text) && Date.parse(text) ? time(Date.parse(text)).replace(/(:00)?\.000$/, "") : text);
+
 // indented returns a JSON object or array with one value on each line, or else null. It changes only
 // white space, because parsing would round large numbers and drop repeated keys.
 export function indented(text) {

@@ -2,7 +2,7 @@
 
 import {redeliverButton, redriveButton, sendButton} from "./changes.js";
 import * as format from "./format.js";
-import {address, api, badge, card, choice, el, field, link, list, muted, set} from "./parts.js";
+import {address, api, badge, card, choice, el, field, link, list, muted, pageButton, set} from "./parts.js";
 
 const tailMax = 200; // messages that a live tail keeps
 const deadLetterPrefix = "%DLQ%";
@@ -14,7 +14,7 @@ const counted = n => (n === 1 ? "1 message" : `${format.count(n)} messages`);
 
 function history(m) {
   const part = list({
-    title: "History", resource: "history", key: () => "", empty: "No group consumes this topic.",
+    title: "History", resource: "history", transient: true, key: () => "", empty: "No group consumes this topic.",
     params: {topic: m.topic, storedOn: m.broker, queue: m.queue, queueOffset: m.offset, id: m.id},
     columns: [
       {title: "Group", cell: e => (e.event === "trace" ? e.group : link(e.group, "groups", {name: e.group}))},
@@ -74,18 +74,23 @@ function item(m, open = false) {
   return set(node, {open});
 }
 
+let pressed; // the label of the button that has turned the page, whose successor gets the focus
+
 async function results(query) {
   try {
     const found = await api("messages", query), isSearch = !query.id && !query.key;
-    const turn = (text, exists, bound) => set(el("button", text), {
-      disabled: !exists, onclick: () => { location.hash = address("messages", {...query, from: null, before: null, after: null, ...bound}); },
-    });
-    const forwards = Boolean(query.from || query.after);
+    // A page comes in the direction in which it was read, but is shown in the order of the first page.
+    const forwards = Boolean(query.from || query.after), oldestFirst = Boolean(query.from || query.oldestFirst);
+    if (isSearch && forwards !== oldestFirst) found.items.reverse();
+    const turn = (text, exists, bound) => set(pageButton(text, () => {
+      pressed = text;
+      location.hash = address("messages", {...query, from: null, before: null, after: null, oldestFirst: oldestFirst || null, ...bound});
+    }), {ariaDisabled: !exists});
     return card(counted(found.items.length),
       [
         found.incomplete && badge(isSearch ? `stopped at a limit; click ${forwards ? "Newer" : "Older"} to continue` : "there may be more", "warn"),
         isSearch && [
-          muted(`${forwards ? "oldest" : "newest"} first${query.tag || query.sql || query.text ? ` · ${format.count(found.examined)} searched` : ""}`),
+          muted(`${oldestFirst ? "oldest" : "newest"} first${query.tag || query.sql || query.text ? ` · ${format.count(found.examined)} searched` : ""}`),
           turn("Older", found.hasOlder, {before: found.older}), turn("Newer", found.hasNewer, {after: found.newer}),
         ],
         query.key && [muted("newest first"), turn("Older", found.hasOlder, {before: found.older}), turn("Newest", query.before)],
@@ -131,7 +136,8 @@ function tail(query) {
 }
 
 function searchForm(query, again) {
-  const input = (label, name, placeholder, selector) => field(label, name, {placeholder, value: query[name] ?? ""}, selector);
+  const valueOf = name => (["from", "since", "until"].includes(name) ? format.typed(query[name]) : query[name]) ?? "";
+  const input = (label, name, placeholder, selector) => field(label, name, {placeholder, value: valueOf(name)}, selector);
   const filters = [input("Body contains", "text", "in any case", "label.wide"), input("Tag", "tag", "paid || shipped", "label.short"), input("or SQL92", "sql", "region = 'eu'", "label.wide"),
     input("Broker", "broker", "all", "label.short"), input("Queue", "queue", "all", "label.tiny")];
   const ways = {
@@ -175,7 +181,11 @@ export function messages(query) {
   function run() {
     if (!query.topic && !query.id) return show("Choose a topic to see its messages on all brokers, or look one up by key or id.");
     show("Searching…");
-    results(query).then(node => output.replaceChildren(node));
+    results(query).then(node => {
+      output.replaceChildren(node);
+      [...node.querySelectorAll("button")].find(button => button.textContent === pressed)?.focus();
+      pressed = undefined;
+    });
   }
   run();
   addEventListener("changed", run);

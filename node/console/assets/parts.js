@@ -23,6 +23,9 @@ export const muted = text => el("span.muted", text);
 export const quiet = text => (text === "0" || text === "–" ? muted(text) : text);
 export const card = (title, extras, ...content) => el("section.card", el("div.head", el("h2", title), extras), ...content);
 
+// pageButton stays enabled for the browser while there is no such page, or it would lose the focus.
+export const pageButton = (text, turn) => set(el("button", text), {onclick: ({target}) => target.ariaDisabled === "true" || turn()});
+
 export const field = (label, name, properties, selector = "label") =>
   el(selector, label, set(el("input"), {name, spellcheck: false, autocomplete: "off"}, properties));
 export const choice = (label, name, options) =>
@@ -86,27 +89,36 @@ export function table({title, columns, rows}) {
 
 // list is a card with one page of an API resource. A column is {title, cell, sort} and the flags of cellOf.
 // cell(item, {page, rate}) returns its content, where rate(field) is the item's increase per second.
-// With more, the list has no pager but a link to that view.
-export function list({title, resource, params = {}, key, columns, empty, filter, system, more, actions, onPage}) {
-  const query = {limit: 25, offset: 0, ...params};
-  const head = el("tr"), body = el("tbody"), note = set(el("p.note"), {hidden: true}), range = el("span");
-  const warnings = el("div");
-  let previous, latest = 0;
+// With more, the list has no pager but a link to that view. Unless it is transient, the list keeps its
+// filter, order and page in the address, as in "topics.q=order", so that Back and a reload restore them.
+export function list({title, resource, params = {}, key, columns, empty, filter, system, more, actions, onPage, transient}) {
+  const prefix = `${resource}.`, addressed = () => new URLSearchParams(location.hash.split("?")[1]);
+  const kept = name => addressed().get(prefix + name);
+  const query = {limit: 25, ...params, offset: Number(kept("offset")), q: kept("q"), system: kept("system"), sort: kept("sort") ?? params.sort};
+  const body = el("tbody"), note = set(el("p.note"), {hidden: true}), range = el("span"), warnings = el("div");
+  let previous, drawnAt, latest = 0;
 
-  const change = changes => { set(query, {offset: 0}, changes); drawHead(); update(); };
-  const back = set(el("button", "Previous"), {onclick: () => change({offset: Math.max(0, query.offset - query.limit)})});
-  const forward = set(el("button", "Next"), {onclick: () => change({offset: query.offset + query.limit})});
+  function change(changes) {
+    const all = addressed();
+    for (const [name, value] of Object.entries({offset: 0, ...changes})) {
+      query[name] = value;
+      if (value || name === "sort") all.set(prefix + name, value);
+      else all.delete(prefix + name);
+    }
+    if (node.isConnected && !transient) history.replaceState(null, "", `${location.hash.split("?")[0]}?${all}`);
+    markOrder();
+    update();
+  }
+  const back = pageButton("Previous", () => change({offset: Math.max(0, query.offset - query.limit)}));
+  const forward = pageButton("Next", () => change({offset: query.offset + query.limit}));
   const pager = set(el("div.pager", range, back, forward), {hidden: true});
 
-  function drawHead() {
-    head.replaceChildren(...columns.map(column => {
-      const {title, sort} = column;
-      if (sort === undefined || more) return cellOf("th", column, title);
-      const th = cellOf("th", column, set(el("button", title), {onclick: () => change({sort})}));
-      if (sort === (query.sort ?? "")) th.ariaSort = sort ? "descending" : "ascending";
-      return th;
-    }));
-  }
+  const isSortable = ({sort}) => sort !== undefined && !more;
+  const head = el("tr", columns.map(column =>
+    cellOf("th", column, isSortable(column) ? set(el("button", column.title), {onclick: () => change({sort: column.sort})}) : column.title)));
+  const markOrder = () => columns.forEach((column, i) => {
+    head.children[i].ariaSort = isSortable(column) && column.sort === (query.sort ?? "") ? (column.sort ? "descending" : "ascending") : null;
+  });
 
   function draw(page) {
     const before = new Map(previous?.items.map(item => [key(item), item]));
@@ -124,8 +136,9 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
     patch(warnings, (page.notes ?? []).map(text => el("p.warning", text)));
     range.textContent = `${page.offset + 1}–${page.offset + page.items.length} of ${format.count(page.total)}`;
     pager.hidden = Boolean(more) || page.total <= query.limit;
-    back.disabled = page.offset === 0;
-    forward.disabled = page.offset + page.items.length >= page.total;
+    back.ariaDisabled = page.offset === 0;
+    forward.ariaDisabled = page.offset + page.items.length >= page.total;
+    node.className = "card";
     previous = page;
     onPage?.(page);
   }
@@ -142,14 +155,15 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
     }
   }
 
-  drawHead();
+  markOrder();
   const extras = [
-    system && el("label.muted", set(el("input"), {type: "checkbox", onchange: e => change({system: e.target.checked})}), system),
-    filter && set(el("input"), {type: "search", placeholder: filter, ariaLabel: filter, oninput: e => change({q: e.target.value})}),
+    system && el("label.muted", set(el("input"), {type: "checkbox", checked: query.system === "true", onchange: e => change({system: e.target.checked})}), system),
+    filter && set(el("input"), {type: "search", value: query.q, placeholder: filter, ariaLabel: filter, oninput: e => change({q: e.target.value})}),
     more && link("Show all", more),
     actions,
   ].flat();
-  return {node: card(title, extras, warnings, el("div.scroll", el("table", el("thead", head), body)), note, pager), update};
+  const node = card(title, extras, warnings, el("div.scroll", el("table", el("thead", head), body)), note, pager);
+  return {node, update};
 }
 
 const darkMode = matchMedia("(prefers-color-scheme: dark)");
