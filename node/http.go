@@ -67,7 +67,7 @@ func (e endpoints) table() []route {
 	return append(routes, []route{
 		{"/{$}", console.Need, perf.Anyone, e.console.Page},
 		{"/console/{file}", console.Need, perf.Anyone, e.console.Page},
-		{"/api/overview", console.Need, perf.Anyone, e.console.Listing(console.Overview)},
+		{"/api/overview", console.Need, perf.Anyone, e.console.Watching(console.Overview)},
 		{"/api/topics", console.Need, perf.Anyone, e.console.Listing(console.Topics)},
 		{"/api/queues", console.Need, perf.Anyone, e.console.Listing(console.Queues)},
 		{"/api/groups", console.Need, perf.Anyone, e.console.Listing(console.Groups)},

@@ -66,8 +66,8 @@ type Console struct {
 	trends  trends
 	seen    seenNodes
 
-	listing, surveying, searching, changing workers
-	sending                                 *account.Semaphore
+	listing, surveying, watching, searching, changing workers
+	sending                                           *account.Semaphore
 }
 
 // workers serve one kind of request, so that a long search or change does not stop the lists.
@@ -82,6 +82,7 @@ func New(o Options) *Console {
 		trends:    trends{memory: o.Ledgers.Open(budget.Charts), bySource: map[monitor.Subscription]*trend{}},
 		listing:   workers{account.NewSemaphore(requestsMax), listTimeout},
 		surveying: workers{account.NewSemaphore(requestsMax), listTimeout},
+		watching:  workers{account.NewSemaphore(requestsMax), listTimeout},
 		searching: workers{account.NewSemaphore(requestsMax), commandTimeout},
 		changing:  workers{account.NewSemaphore(requestsMax), commandTimeout}}
 }
@@ -167,6 +168,10 @@ func (c *Console) Listing(q Query) http.HandlerFunc { return c.handler(&c.listin
 
 // Surveying returns the handler of a query that asks the controllers and name servers.
 func (c *Console) Surveying(q Query) http.HandlerFunc { return c.handler(&c.surveying, q) }
+
+// Watching returns the handler of the query by which a page tells whether this node responds. That
+// query must not wait behind other queries, which are slow while another node does not respond.
+func (c *Console) Watching(q Query) http.HandlerFunc { return c.handler(&c.watching, q) }
 
 // Searching returns the handler of a query that may take longer, such as a search for messages.
 func (c *Console) Searching(q Query) http.HandlerFunc { return c.handler(&c.searching, q) }

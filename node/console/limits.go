@@ -3,7 +3,7 @@ package console
 import "time"
 
 const (
-	// requestsMax lists, node lists, searches and changes each are at work; the others wait.
+	// requestsMax lists, node lists, overviews, searches and changes each are at work; others wait.
 	requestsMax    = 2
 	requestTimeMax = 40 * time.Second // for the wait and the work together; a change gets as much again
 	writeTimeMax   = 10 * time.Second

@@ -11,11 +11,13 @@ import * as liveViews from "./views.js";
 
 const views = new Map(Object.entries({...liveViews, brokers, messages, stack, users}));
 const samplesMax = 300;
+const patience = 3000; // ms without a response, after which the page counts as old
 const $ = selector => document.querySelector(selector);
 
 // broker is the node that the overview shows. Without an address, it is the master of the node that serves the page.
 let broker = {node: undefined, latest: null, samples: []};
 let parts = [];
+let heardAt = 0, lostAt = 0; // the last response by the wall clock, and the last failure by the monotonic clock
 
 // record adds the new samples. They may repeat the last one, or precede it if the clock was set back.
 function record(now) {
@@ -46,7 +48,25 @@ function showHealth({state, hold, replication: r}) {
   else showState("checking", "");
 }
 
-const updateParts = () => Promise.all(parts.map(part => part.update?.()));
+// showLoss marks the whole page as old.
+function showLoss(reason) {
+  lostAt = performance.now();
+  document.body.classList.add("stale");
+  showState("unavailable", "bad", `Not updating: ${reason}.${heardAt ? ` This page shows the state of ${format.moment(heardAt)}.` : ""}`);
+}
+
+// updatePart lets a part rest after a slow update, which would otherwise keep a large broker busy.
+// An update that has only waited for the end of an outage needs no rest.
+async function updatePart(part) {
+  const began = performance.now();
+  if (began < part.due) return;
+  part.due = Infinity;
+  try {
+    await part.update?.();
+  } finally {
+    part.due = lostAt > began ? 0 : performance.now() + Math.min(4 * (performance.now() - began), 10000);
+  }
+}
 
 // adapt builds the page for a user with or without the right to see the whole cluster.
 function adapt(tenant) {
@@ -57,6 +77,8 @@ function adapt(tenant) {
 
 async function refresh() {
   const asked = broker;
+  // A process that is stopped or cut off refuses no connection, so the request fails only much later.
+  const timer = setTimeout(() => showLoss("the broker does not respond"), patience);
   try {
     const now = await api("overview", {node: asked.node, master: true, since: asked.samples.at(-1)?.time ?? 0});
     if (asked !== broker) return;
@@ -66,12 +88,15 @@ async function refresh() {
     document.title = `${now.broker} · peregrine`;
     $("#identity").textContent = `${now.cluster} / ${now.broker}${now.user && ` · ${now.user}`}`;
     $("#version").textContent = now.tenant ? "" : `${now.version} · up ${format.age(now.time - now.started)}`;
+    heardAt = Date.now();
+    document.body.classList.remove("stale");
     showHealth(now);
+    parts.forEach(updatePart);
   } catch (error) {
-    showState("unavailable", "bad", `Not updating: ${error.message}.`);
-    return;
+    showLoss(error.message);
+  } finally {
+    clearTimeout(timer);
   }
-  await updateParts();
 }
 
 // refreshCluster runs beside refresh, which a node that does not respond must not hold up.
@@ -79,14 +104,14 @@ async function refreshCluster() {
   cluster.latest = access.tenant === false ? await api("cluster").catch(() => null) : null;
 }
 
-// poll calls work once a second, and less often if that would keep a large broker busy.
+// poll calls work once a second. It takes no rest after a slow call, because those calls are slow
+// while a node fails, and the header must show at once when that has ended.
 async function poll(work) {
   const began = performance.now();
   try {
     if (!document.hidden) await work();
   } finally {
-    const took = performance.now() - began;
-    setTimeout(() => poll(work), Math.min(Math.max(1000 - took, 4 * took), 10000));
+    setTimeout(() => poll(work), began + 1000 - performance.now());
   }
 }
 
@@ -103,7 +128,7 @@ function route() {
   const nodeOf = part => (Array.isArray(part) ? el("div.row", part.map(nodeOf)) : part.node ?? part);
   $("main").replaceChildren(...content.map(nodeOf));
   parts = content.flat().filter(part => part.node);
-  updateParts();
+  parts.forEach(updatePart);
 }
 
 addEventListener("hashchange", route);

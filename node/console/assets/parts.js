@@ -140,6 +140,7 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
     forward.ariaDisabled = page.offset + page.items.length >= page.total;
     node.className = "card";
     previous = page;
+    drawnAt = Date.now();
     onPage?.(page);
   }
 
@@ -151,7 +152,11 @@ export function list({title, resource, params = {}, key, columns, empty, filter,
       if (page.items.length === 0 && query.offset > 0) change({}); // the list has shrunk
       else draw(page);
     } catch (error) {
-      if (mine === latest) set(note, {className: "note bad", textContent: error.message, hidden: false});
+      if (mine !== latest) return;
+      const isMissing = error.status === 404; // the topic or the group of the page does not exist
+      const age = drawnAt && !isMissing ? `; this list is from ${format.moment(drawnAt)}` : "";
+      set(note, {className: "note bad", textContent: error.message + age, hidden: false});
+      node.className = isMissing ? "card missing" : "card stale";
     }
   }
 
@@ -172,13 +177,14 @@ const darkMode = matchMedia("(prefers-color-scheme: dark)");
 // name of a CSS variable. The legend shows the values under the cursor, or else the latest.
 // Values more than gap milliseconds apart are not joined.
 // marks returns times to mark, each {from, to, text}. A caption has the text of the mark that is
-// nearest to the cursor, or else of the latest.
-export function chart({title, samples, series, text, logarithmic, gap = Infinity, marks = () => []}) {
+// nearest to the cursor, or else of the longest.
+export function chart({title, samples, series, text, logarithmic, gap, marks = () => []}) {
   const color = name => () => getComputedStyle(document.documentElement).getPropertyValue(`--${name}`).trim();
   const values = series.map(() => el("b")), area = el("div.chart"), height = 172;
   let shown = [];
   const showValues = at => series.forEach(({field}, i) => {
-    values[i].textContent = text(at == null ? samples.slice(-15).findLast(s => s[field] != null)?.[field] : shown[at]?.[field]);
+    const isRecent = s => samples.at(-1).time - s.time < 30000;
+    values[i].textContent = text((at == null ? samples.findLast(s => s[field] != null && isRecent(s)) : shown[at])?.[field]);
   });
   const caption = set(el("p.key.bad.caption"), {hidden: true});
   function showMark(u) {
@@ -210,7 +216,7 @@ export function chart({title, samples, series, text, logarithmic, gap = Infinity
       },
     ],
     series: [{}, ...series.map(s => ({
-      stroke: color(s.color), width: 1.75, spanGaps: gap === Infinity, points: {show: () => Boolean(logarithmic) || samples.length < 4, size: 3, fill: color(s.color)},
+      stroke: color(s.color), width: 1.75, points: {show: () => Boolean(logarithmic) || samples.length < 4, size: 3, fill: color(s.color)},
       fill: logarithmic ? undefined : () => `${color(s.color)()}18`,
     }))],
   }, [[], ...series.map(() => [])], area);

@@ -34,6 +34,8 @@ const largestLags = onPage => list({...groupList, title: "Groups with a problem 
 const stallMark = ({at, lengthNanos, cause, detail}) => ({from: at, to: at + lengthNanos / 1e6,
   text: `Stall of ${format.seconds(lengthNanos / 1e9)} at ${format.clock(at)}: ${cause}${detail ? `, ${detail}` : ""}`});
 
+const sampleGap = 5000; // a broker takes a sample every 2 s, unless it does not run
+
 export function overview({node}, broker) {
   if (rights.tenant) return [el("div.title", el("h1", "Your topics and groups")), trend({}, "Lag of your groups"), [busiestTopics(), largestLags()]];
   const tiles = el("div.tiles"), stages = el("div.stages"), span = muted("");
@@ -49,8 +51,9 @@ export function overview({node}, broker) {
   let groups;
 
   function draw() {
-    const now = broker.latest, last = broker.samples.at(-1) ?? {};
+    const now = broker.latest;
     if (!now) return;
+    const last = broker.samples.findLast(s => now.time - s.time < sampleGap) ?? {};
     patch(tiles, [
       tile("Messages in", flow(last.in), `${flow(last.bytes, format.bytes)} of bodies`),
       tile("Messages out", flow(last.out), `${format.compact(now.messagesOut)} since the start`),
@@ -82,9 +85,10 @@ export function overview({node}, broker) {
     node && heading("Brokers", "brokers", node),
     {node: tiles, update: draw},
     [
-      chart({title: "Messages per second", samples, text: format.compact, series: [
+      chart({title: "Messages per second", samples, gap: sampleGap, text: format.compact, series: [
         {field: "in", label: "in", color: "blue"}, {field: "out", label: "out", color: "teal"}]}),
-      chart({title: "Latency", samples, text: format.seconds, logarithmic: true, marks: () => (broker.latest?.stalls ?? []).map(stallMark), series: [
+      chart({title: "Latency", samples, gap: sampleGap, text: format.seconds, logarithmic: true,
+        marks: () => (broker.latest?.stalls ?? []).map(stallMark), series: [
         {field: "sendP99", label: "send p99", color: "blue"}, {field: "sendMax", label: "send max", color: "violet"},
         {field: "deliveryP99", label: "delivery p99", color: "teal"}, {field: "deliveryMax", label: "delivery max", color: "amber"}]}),
     ],
