@@ -89,14 +89,15 @@ func TestStallsInBrowser(t *testing.T) {
 	b.AwaitTextIn(".caption:not([hidden])", "Stall of 5 s at ", "request, "+hostile)
 	b.Await(hasRedPixels)
 	s.noteStall(stalls.Sync, 40*time.Millisecond, "")
-	b.AwaitTextIn(".caption:not([hidden])", "Stall of 40 ms at ", "sync")
+	b.Await(`/Longest stalls of the last hour[^]*5 s\s+request[^]*40 ms\s+sync/.test(document.body.innerText)`)
+	b.AwaitTextIn(".caption:not([hidden])", "Stall of 5 s at ")
 
 	b.Eval(`{
 		const plot = document.querySelectorAll(".u-over")[1], box = plot.getBoundingClientRect();
-		const at = {clientX: box.left + 9, clientY: box.top + 9};
+		const at = {clientX: box.right - 1, clientY: box.top + 9};
 		for (const type of ["mouseenter", "mousemove"]) plot.dispatchEvent(new MouseEvent(type, at));
 	}`)
-	b.AwaitTextIn(".caption:not([hidden])", "Stall of 5 s at ")
+	b.AwaitTextIn(".caption:not([hidden])", "Stall of 40 ms at ", "sync")
 	b.Look("stalls")
 }
 

@@ -15,6 +15,9 @@ import (
 const (
 	recentMax  = 1000
 	longestMax = 10 // for each cause
+	// The hourlyMax longest stalls of each cause in each hour are kept for hoursKept hours. Without
+	// them, many short stalls and a few old long stalls would hide what has happened an hour ago.
+	hourlyMax, hoursKept = 3, 24
 	// pendingMax bounds the observations that wait for their explanation.
 	pendingMax = 1024
 	// collectTime is how long after the first observation of an event the others may come.
@@ -148,8 +151,21 @@ func (r *Recorder) record(s Stall) (isNew bool) {
 		longest = append(longest, stall)
 	}
 	slices.SortFunc(longest, longerFirst)
-	r.longest[s.Cause] = longest[:min(len(longest), longestMax)]
+	r.longest[s.Cause] = notable(longest, s.began)
 	return stall == &s
+}
+
+// notable returns those of the sorted stalls that belong into Report.Longest. It reuses the slice.
+func notable(longest []*Stall, now int64) []*Stall {
+	kept, perHour := longest[:0], map[int64]int{}
+	for i, s := range longest {
+		hour := s.began / int64(time.Hour)
+		perHour[hour]++
+		if i < longestMax || (perHour[hour] <= hourlyMax && now-s.began < int64(hoursKept*time.Hour)) {
+			kept = append(kept, s)
+		}
+	}
+	return kept
 }
 
 // Report returns a copy of the record. A stall is in it about 50 ms after its end.

@@ -1,6 +1,10 @@
 package stalls
 
-import "time"
+import (
+	"cmp"
+	"slices"
+	"time"
+)
 
 // Cause says why clients had to wait. Its values are also the labels of the metrics.
 type Cause string
@@ -56,6 +60,25 @@ type Report struct {
 	Totals    map[Cause]Total `json:"totals"` // only of the causes that have occurred
 	// Recent has the last 1,000 stalls, oldest first.
 	Recent []Stall `json:"recent"`
-	// Longest has the ten longest stalls of each cause since the start, the longest first.
+	// Longest has the ten longest stalls of each cause since the start, and its three longest in
+	// each of the last 24 hours. The longest comes first.
 	Longest []Stall `json:"longest"`
+}
+
+// From returns the part of the report from a time on, which is like Stall.At. Its lists have all
+// stalls of that time that are still known, and its Totals count only those.
+func (r Report) From(since int64) Report {
+	known := slices.DeleteFunc(slices.Concat(r.Recent, r.Longest), func(s Stall) bool {
+		return s.At+s.Length.Milliseconds() < since
+	})
+	slices.SortFunc(known, func(a, b Stall) int { return cmp.Or(cmp.Compare(a.At, b.At), longerFirst(&a, &b)) })
+	r.Since = max(r.Since, since)
+	r.Recent = slices.Compact(known)
+	r.Longest = slices.Clone(r.Recent)
+	slices.SortStableFunc(r.Longest, func(a, b Stall) int { return longerFirst(&a, &b) })
+	r.Totals = map[Cause]Total{}
+	for _, s := range r.Recent {
+		r.Totals[s.Cause] = Total{r.Totals[s.Cause].Count + 1, r.Totals[s.Cause].Length + s.Length}
+	}
+	return r
 }

@@ -112,6 +112,29 @@ func TestManyShortStallsDoNotPushOutTheLongest(t *testing.T) {
 	})
 }
 
+func TestTheLongestStallOfAnHourIsKept(t *testing.T) {
+	run(t, func(t *testing.T, r *Recorder, _ *bytes.Buffer) {
+		for range longestMax {
+			time.Sleep(time.Minute)
+			r.Note(Disk, time.Second, "")
+		}
+		time.Sleep(2 * time.Hour)
+		since := time.Now().UnixMilli()
+		r.Note(Disk, 300*ms, "")
+		for range recentMax {
+			time.Sleep(time.Second)
+			r.Note(Disk, 11*ms, "")
+		}
+		hour := settled(r).From(since)
+		testutil.Equal(t, "the longest of the hour", describe(hour.Longest[:2]), "disk 300ms, disk 11ms")
+		testutil.Equal(t, "the known stalls of the hour", hour.Totals[Disk].Count, recentMax+1)
+
+		time.Sleep(hoursKept * time.Hour)
+		r.Note(Disk, 11*ms, "")
+		testutil.Equal(t, "the longest stalls a day later", len(settled(r).Longest), longestMax+1)
+	})
+}
+
 func TestUsual(t *testing.T) {
 	var u Usual
 	for i := range 100 { // a send waits for one or two syncs of 30 ms

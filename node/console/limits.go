@@ -18,6 +18,7 @@ const (
 	memoryPerByteMax      = 4       // of an array in it; names of one letter take that much
 	gatheredMax           = 500_000 // items of all parts together
 
+	stallsShownMax    = 5
 	electionsShownMax = 20
 	missingTimeMax    = time.Hour // for which a node without a controller is shown as down
 

@@ -42,6 +42,8 @@ type overview struct {
 	Samples     array[sample] `json:"samples"`
 	// Stalls are those of the time that the charts cover. Only a request for samples gets them.
 	Stalls array[stalls.Stall] `json:"stalls,omitempty"`
+	// LongestStalls are those of the last hour, the longest first. They come with Stalls.
+	LongestStalls array[stalls.Stall] `json:"longestStalls,omitempty"`
 }
 
 // replication has the counts of a master, whose lag is that of its slowest connected slave.
@@ -104,8 +106,9 @@ var overviewView = view[overview]{"overview", func(l *local) part[overview] {
 	o.Log = logOffsets{Start: s.MinPhy, Appended: s.Wrote, Dispatched: dispatched, Flushed: s.Flushed, OldestStored: max(s.OldestStored, 0)}
 	o.Samples = l.console.history.since(since)
 	if since != math.MaxInt64 {
-		oldest := o.Time - (samplesMax * sampleInterval).Milliseconds()
-		o.Stalls = slices.DeleteFunc(l.broker.Stalls().Recent, func(s stalls.Stall) bool { return s.At < oldest })
+		hour := l.broker.Stalls().From(o.Time - time.Hour.Milliseconds())
+		o.LongestStalls = hour.Longest[:min(len(hour.Longest), stallsShownMax)]
+		o.Stalls = hour.From(o.Time - (samplesMax * sampleInterval).Milliseconds()).Recent
 	}
 	return part[overview]{Items: []overview{o}}
 }}

@@ -188,7 +188,7 @@ export function chart({title, samples, series, text, logarithmic, gap, marks = (
   });
   const caption = set(el("p.key.bad.caption"), {hidden: true});
   function showMark(u) {
-    const time = u.cursor.left >= 0 ? u.posToVal(u.cursor.left, "x") : Infinity, distance = m => Math.max(m.from - time, time - m.to);
+    const time = u.posToVal(u.cursor.left, "x"), distance = m => (u.cursor.left >= 0 ? Math.max(m.from - time, time - m.to) : m.from - m.to);
     const nearest = marks().reduce((best, m) => (distance(best) < distance(m) ? best : m), marks()[0]);
     set(caption, {textContent: nearest?.text, title: nearest?.text, hidden: !nearest});
   }

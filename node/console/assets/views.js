@@ -4,7 +4,7 @@
 import {access as rights, createTopicButton, deleteTopicButton, editGroupButton, editTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
 import {diagnosis, problemBadge} from "./diagnosis.js";
 import * as format from "./format.js";
-import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet, trend} from "./parts.js";
+import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet, table, trend} from "./parts.js";
 
 const topicLink = name => link(name, "topics", {name});
 const groupLink = name => link(name, "groups", {name});
@@ -92,6 +92,10 @@ export function overview({node}, broker) {
         {field: "sendP99", label: "send p99", color: "blue"}, {field: "sendMax", label: "send max", color: "violet"},
         {field: "deliveryP99", label: "delivery p99", color: "teal"}, {field: "deliveryMax", label: "delivery max", color: "amber"}]}),
     ],
+    table({title: "Longest stalls of the last hour", rows: () => broker.latest?.longestStalls, columns: [
+      {title: "Time", cell: s => format.clock(s.at)}, {title: "Length", number: true, cell: s => format.seconds(s.lengthNanos / 1e9)},
+      {title: "Cause", cell: s => s.cause}, {title: "Detail", wraps: true, cell: s => el("span.id", s.detail ?? muted("–"))},
+    ]}),
     card("Commit log offsets", span, stages),
     [busiestTopics(), largestLags(page => { groups = page; draw(); })],
   ];
