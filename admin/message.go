@@ -58,7 +58,7 @@ func NewKeyQuery(topic, key, from, to string) (KeyQuery, error) {
 func isMatch(q *KeyQuery, r *Record) bool {
 	hasKey := r.ID() == q.Key
 	if *q.IndexType == byKey {
-		hasKey = slices.Contains(strings.Split(r.Property(message.PropertyKeys), " "), q.Key)
+		hasKey = message.HasKey(r.Properties, q.Key)
 	}
 	return hasKey && string(r.Topic) == q.Topic && q.BeginTimestamp <= int64(r.StoreTimestamp) && int64(r.StoreTimestamp) <= q.EndTimestamp
 }

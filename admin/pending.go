@@ -9,21 +9,20 @@ import (
 	"peregrine/wire"
 )
 
-// PendingMessage is a timer that is not due, or a transaction that is not decided.
+// PendingMessage is a timer or a delayed message that is not due, or an open transaction.
 type PendingMessage struct {
 	Broker string `json:"broker"`
 	wire.PendingMessage
 }
 
-// Pending sends LIST_TIMERS or LIST_TRANSACTIONS to all masters, and returns the first count
-// messages. topic may be empty. If a broker has given up early, it also reports that; see
-// incomplete.
-func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic string, count int32) ([]PendingMessage, error) {
+// Pending sends LIST_TIMERS or LIST_TRANSACTIONS to all masters, and returns the first h.MaxNum
+// messages. If a broker has given up early, it also reports that; see incomplete.
+func (c *Client) Pending(ctx context.Context, code wire.RequestCode, h wire.ListPendingRequestHeader) ([]PendingMessage, error) {
 	brokers, err := c.Brokers(ctx)
 	if err != nil {
 		return nil, err
 	}
-	lists, err := askEach[wire.PendingList](ctx, c, brokers, code, wire.ListPendingRequestHeader{Topic: topic, MaxNum: count})
+	lists, err := askEach[wire.PendingList](ctx, c, brokers, code, h)
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +30,7 @@ func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic strin
 	more := false
 	for i, list := range lists {
 		more = more || list.More
-		if list.More && len(list.Messages) < int(count) {
+		if list.More && len(list.Messages) < int(h.MaxNum) {
 			err = fmt.Errorf("%s has stopped searching at a limit on its work, so later messages may be missing", brokers[i].Name)
 		}
 		for _, m := range list.Messages {
@@ -39,8 +38,35 @@ func (c *Client) Pending(ctx context.Context, code wire.RequestCode, topic strin
 		}
 	}
 	slices.SortStableFunc(all, func(a, b PendingMessage) int { return cmp.Compare(a.Time, b.Time) })
-	if more || len(all) > int(count) {
+	if more || len(all) > int(h.MaxNum) {
 		c.note("the list ends at a limit; there may be more")
 	}
-	return all[:min(len(all), int(count))], c.incomplete(err)
+	return all[:min(len(all), int(h.MaxNum))], c.incomplete(err)
+}
+
+// FindPending returns the pending messages of a topic that have an id or a key, up to count of each
+// kind and broker. It only warns if it has found none and could not look at all of them.
+func (c *Client) FindPending(ctx context.Context, topic, key string, count int32) (found []PendingMessage) {
+	route, err := c.Route(ctx, topic)
+	if err != nil {
+		return nil
+	}
+	brokers, isPartial := BrokersOf(route), false
+	for _, code := range []wire.RequestCode{wire.RequestListTimers, wire.RequestListTransactions} {
+		h := wire.ListPendingRequestHeader{Topic: topic, MaxNum: count, Key: key, Delayed: true}
+		lists, err := askEach[wire.PendingList](ctx, c, brokers, code, h)
+		isPartial = isPartial || err != nil
+		for i, list := range lists {
+			isPartial = isPartial || list.More || list.Key != key
+			for _, m := range list.Messages {
+				if list.Key == key {
+					found = append(found, PendingMessage{brokers[i].Name, m})
+				}
+			}
+		}
+	}
+	if len(found) == 0 && isPartial {
+		c.note("not all messages that wait for their time or their transaction could be searched")
+	}
+	return found
 }

@@ -59,7 +59,7 @@ func TestSessionBoundsItsResponses(t *testing.T) {
 		wire.RequestListTimers:             {Body: []byte(`{"messages":[` + strings.Repeat("{},", 100_000) + `{}]}`)},
 	})
 	session := openSession(t, s)
-	if _, err := session.Pending(t.Context(), wire.RequestListTimers, "", 1); err == nil {
+	if _, err := session.Pending(t.Context(), wire.RequestListTimers, wire.ListPendingRequestHeader{MaxNum: 1}); err == nil {
 		t.Error("decoded 100,000 empty timers")
 	}
 	_, err := session.History(t.Context(), MessagePlace{Topic: "T", Broker: "b", ID: "ID"})

@@ -91,7 +91,8 @@ func (s *testServer) startBeside(settings ...string) *testServer {
 }
 
 type searchPage struct {
-	Items []struct{ Text string }
+	Items   []struct{ Text string }
+	Waiting []admin.PendingMessage
 	admin.SearchResult
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/node/console"
 	"peregrine/perf"
 	"peregrine/wire"
@@ -242,4 +243,27 @@ func TestConsoleExplainsThatTheBrokerIsStarting(t *testing.T) {
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), "the broker is recovering the CommitLog") {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}
+}
+
+func TestConsoleFindsPendingMessages(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.send("T", 0, "m", "UNIQ_KEY", "TIMER", "KEYS", "a both", "TIMER_DELAY_SEC", "3600")
+	s.send("T", 0, "m", "UNIQ_KEY", "LATE", "KEYS", "b both", "DELAY", "18")
+	s.send("T", 0, "m", "UNIQ_KEY", "SOON", "DELAY", "14")
+	s.send("Other", 0, "m", "UNIQ_KEY", "OTHER", "KEYS", "both", "DELAY", "17")
+	s.beginTransaction("T", "HALF")
+	s.awaitAPI("timers?topic=T&delayed=true", "id level", "SOON 14, TIMER <nil>, LATE 18")
+	s.awaitAPI("timers?topic=T", "id", "TIMER")
+	for query, want := range map[string]string{"id=TIMER": "TIMER", "id=LATE": "LATE", "id=HALF": "HALF", "key=a": "TIMER",
+		"key=both": "TIMER LATE", "key=bo": ""} {
+		testutil.Eventually(t, query, func() bool {
+			var ids []string
+			for _, m := range s.search("topic=T&" + query).Waiting {
+				ids = append(ids, m.ID)
+			}
+			return strings.Join(ids, " ") == want
+		})
+	}
+	testutil.Contains(t, "an unknown id", s.api("messages?topic=T&id=NONE", "items"), "404 topic T has no message")
 }

@@ -1,5 +1,7 @@
 package wire
 
+import "peregrine/internal/message"
+
 // These are peregrine's own requests, for the web console and the command line.
 const (
 	// RequestGetConsoleView returns one node's part of a view of the console, as JSON. It has
@@ -27,21 +29,33 @@ const PendingMax = 1000
 type ListPendingRequestHeader struct {
 	Topic  string `wire:"topic,omitempty"` // without it, all topics on which the user has Get
 	MaxNum int32  `wire:"maxNum,required"` // from 1 to PendingMax
+	Key    string `wire:"key,omitempty"`   // only the messages with this id or key
+	// Delayed makes a list of timers include the messages that have a delay level.
+	Delayed bool `wire:"delayed,omitempty"`
 }
 
 // PendingList has messages that consumers cannot see yet. It is standard JSON.
 type PendingList struct {
 	Messages []PendingMessage `json:"messages"`
 	More     bool             `json:"more"` // a limit has ended the list
+	// Key repeats that of the request. A broker up to 0.6.0 ignores it, and leaves this empty.
+	Key string `json:"key,omitempty"`
 }
 
-// PendingMessage describes a timer or half message, without its content.
+// PendingMessage describes a timer, a delayed or a half message, without its content.
 type PendingMessage struct {
 	Topic string `json:"topic"`
 	ID    string `json:"id"`
 	// Time is in Unix milliseconds: when a timer is due, or when a half message was born.
 	Time          int64  `json:"time"`
 	ProducerGroup string `json:"producerGroup,omitempty"` // of a transaction
+	Level         int32  `json:"level,omitempty"`         // of a delayed message
+}
+
+// Wants reports whether a message with these properties has l.Key, if that is set.
+func (l *PendingList) Wants(properties []byte) bool {
+	id, _ := message.GetProperty(properties, message.PropertyUniqKey)
+	return l.Key == "" || l.Key == string(id) || message.HasKey(properties, l.Key)
 }
 
 // Add appends a message unless the list has count already, and reports whether it did. It copies

@@ -5,6 +5,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // PendingEnds returns the offset after the last message of each level that has one to deliver, by
@@ -22,31 +23,61 @@ func (s *Service) PendingEnds() map[message.QueueID]message.QueueOffset {
 // CountFor counts the messages that will be delivered to a topic. It reads every waiting record.
 // isPartial is set if the deadline has passed, or if some are only in the tier.
 func (s *Service) CountFor(topic string, deadline time.Time) (n int64, isPartial bool) {
+	isPartial = s.eachWaiting(deadline, func(target []byte, _ *message.View) bool {
+		if string(target) == topic {
+			n++
+		}
+		return true
+	})
+	return n, isPartial
+}
+
+// List returns the next count messages of each level whose topics match, one level after the other.
+// Unless it is empty, key is their id or one of their keys.
+func (s *Service) List(count int, key string, match func(topic []byte) bool, deadline time.Time) wire.PendingList {
+	list, listed := wire.PendingList{Key: key}, map[message.QueueID]int{}
+	isPartial := s.eachWaiting(deadline, func(topic []byte, v *message.View) bool {
+		if !match(topic) || !list.Wants(v.Properties) {
+			return true
+		}
+		id, _ := message.GetProperty(v.Properties, message.PropertyUniqKey)
+		room := count - listed[v.QueueID]
+		if !list.Add(len(list.Messages)+room, topic, id, nil, int64(s.opts.Levels.TagsCode(v))) {
+			return false
+		}
+		list.Messages[len(list.Messages)-1].Level = int32(v.QueueID) + 1
+		listed[v.QueueID]++
+		return true
+	})
+	list.More = list.More || isPartial
+	return list
+}
+
+// eachWaiting visits the messages that will be delivered, each with its real topic. If visit
+// returns false, it goes on with the next level. isPartial is as in CountFor.
+func (s *Service) eachWaiting(deadline time.Time, visit func(topic []byte, v *message.View) (more bool)) (isPartial bool) {
 	var units [unitsPerRead]store.Unit
 	var record []byte
+	var v message.View
 	for b := range s.backlogs {
 		q := b.Queue
 		next := max(b.From, q.First())
 		isPartial = isPartial || next < q.Min()
 		c := q.Cursor(max(next, q.Min()), q.Max(), units[:], store.Blocking)
-		for c.Next() {
+		for more := true; more && c.Next(); {
 			if time.Now().After(deadline) {
-				return n, true
+				return true
 			}
-			var v message.View
 			var err error
-			record, err = q.ReadRecord(record[:0], c.Offset(), *c.Unit(), &v)
-			if err == nil && s.willReach(topic, &v) {
-				n++
+			if record, err = q.ReadRecord(record[:0], c.Offset(), *c.Unit(), &v); err != nil {
+				continue
+			}
+			topic, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
+			if !s.opts.Store.TopicDeletedAfter(string(topic), v.PhyOffset) && !s.opts.IsSkipped(topic, v.QueueID, v.QueueOffset) {
+				more = visit(topic, &v)
 			}
 		}
 		isPartial = isPartial || c.Err() != nil
 	}
-	return n, isPartial
-}
-
-func (s *Service) willReach(topic string, v *message.View) bool {
-	target, _ := message.GetProperty(v.Properties, message.PropertyRealTopic)
-	isAddressed := string(target) == topic && !s.opts.Store.TopicDeletedAfter(topic, v.PhyOffset)
-	return isAddressed && !s.opts.IsSkipped(target, v.QueueID, v.QueueOffset)
+	return isPartial
 }

@@ -60,8 +60,9 @@ const (
 	handOverStallMax = 30 * time.Second
 	handOverPause    = 100 * time.Millisecond
 
-	// List looks at up to listedEntriesMax entries, and waits for the delivery goroutine for up to
-	// listWaitMax.
+	// List looks at up to listedEntriesMax entries, reads up to listedBytesMax of their records to
+	// find a key, and waits for the delivery goroutine for up to listWaitMax.
+	listedBytesMax   = 64 << 20
 	listedEntriesMax = 100_000
 	listWaitMax      = 2 * time.Second
 

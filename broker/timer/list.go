@@ -34,8 +34,9 @@ func (s *Service) newListing() *listing {
 }
 
 // List returns the next count timers of the topics that match, without those that were recalled.
-// It looks at no more than listedEntriesMax entries. Any goroutine may call it, and it blocks.
-func (s *Service) List(ctx context.Context, count int, match func(topic []byte) bool) (wire.PendingList, error) {
+// Unless it is empty, wanted is their id or one of their keys. List looks at no more than
+// listedEntriesMax entries and listedBytesMax of records. Any goroutine may call it, and it blocks.
+func (s *Service) List(ctx context.Context, count int, wanted string, match func(topic []byte) bool) (wire.PendingList, error) {
 	ctx, cancel := context.WithTimeout(ctx, listWaitMax)
 	defer cancel()
 	for {
@@ -46,7 +47,7 @@ func (s *Service) List(ctx context.Context, count int, match func(topic []byte) 
 		}
 		select {
 		case l := <-reply:
-			list, err := s.list(l, count, match)
+			list, err := s.list(l, count, wanted, match)
 			// os.ErrClosed means that a merge has closed a run while it was being listed. In that
 			// case, try again with a new listing.
 			if !errors.Is(err, os.ErrClosed) || ctx.Err() != nil {
@@ -60,14 +61,23 @@ func (s *Service) List(ctx context.Context, count int, match func(topic []byte) 
 
 // list consumes l to find the next count pending timers. It must skip the same cancelled entries as
 // Service.take, or it would show timers that are never delivered.
-func (s *Service) list(l *listing, count int, match func(topic []byte) bool) (list wire.PendingList, _ error) {
+func (s *Service) list(l *listing, count int, wanted string, match func(topic []byte) bool) (list wire.PendingList, _ error) {
+	list.Key = wanted
 	var k key
-	for range listedEntriesMax {
+	var record []byte
+	read := 0
+	for i := 0; i < listedEntriesMax && read < listedBytesMax; i++ {
 		r, head, err := l.head()
 		if head == nil {
 			return list, err
 		}
 		k = append(k[:0], head.key()...)
+		if wanted != "" && k.kind() == kindTimer && match(k.topic()) {
+			if record, err = recordOf(r, head, record); err != nil {
+				return list, err
+			}
+			read += len(record)
+		}
 		l.removeHead(r)
 		if k.kind() == kindSecond {
 			l.activate(k)
@@ -82,10 +92,23 @@ func (s *Service) list(l *listing, count int, match func(topic []byte) bool) (li
 			continue
 		}
 		id, _, _ := bytes.Cut(k[8:], []byte{message.PropertySeparator})
+		var v message.View
+		if wanted != "" && (message.ParseView(record, &v) != nil || !list.Wants(v.Properties)) {
+			continue
+		}
 		if !list.Add(count, k.topic(), id, nil, int64(k.due())) {
 			break
 		}
 	}
 	list.More = true
 	return list, nil
+}
+
+// recordOf reads the record of head, which pendingSet.head has returned with r, into dst.
+func recordOf(r *run, head entry, dst []byte) ([]byte, error) {
+	if r == nil {
+		return append(dst[:0], head[head.headBytes():]...), nil
+	}
+	dst = slices.Grow(dst[:0], head.recordBytes())[:head.recordBytes()]
+	return dst, r.read(dst, int64(head.headBytes()))
 }

@@ -8,10 +8,11 @@ import (
 
 func TestListHasWhatWillBeDelivered(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
+		key := ""
 		expect := func(count int, want string, more bool) {
 			t.Helper()
 			b.sleep(time.Second)
-			list, err := b.List(t.Context(), count, func([]byte) bool { return true })
+			list, err := b.List(t.Context(), count, key, func([]byte) bool { return true })
 			must(t, err)
 			var ids []string
 			for _, m := range list.Messages {
@@ -30,6 +31,12 @@ func TestListHasWhatWillBeDelivered(t *testing.T) {
 		b.put(recalled.Recall(b.now()))
 		expect(9, "a b c", false)
 		expect(2, "a b", true)
+		for _, key = range []string{"b", "c"} {
+			expect(9, key, false)
+		}
+		key = "recalled"
+		expect(9, "", false)
+		key = ""
 		b.sleep(time.Minute)
 		expect(9, "b c", false)
 		b.sleep(3 * time.Minute)

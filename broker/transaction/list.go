@@ -11,8 +11,9 @@ import (
 
 // List returns the first count open transactions of the topics that match, in the order of their
 // newest half messages. Unlike EachOpen, it holds up no decision while it reads. The error is a
-// *store.PendingError if it needs the tier.
-func (s *Service) List(count int, match func(topic []byte) bool) (list wire.PendingList, _ error) {
+// *store.PendingError if it needs the tier. Unless it is empty, key is their id or a key of theirs.
+func (s *Service) List(count int, key string, match func(topic []byte) bool) (list wire.PendingList, _ error) {
+	list.Key = key
 	if s.recovering.Load() {
 		return list, errors.New(remarkRecovering)
 	}
@@ -43,7 +44,7 @@ func (s *Service) List(count int, match func(topic []byte) bool) (list wire.Pend
 		read += len(buf)
 		h.props.Parse(h.Properties)
 		topic := h.props.Get(message.PropertyRealTopic)
-		if !match(topic) || s.topicDeleted(&h) || !s.isOpen(&h) {
+		if !match(topic) || !list.Wants(h.Properties) || s.topicDeleted(&h) || !s.isOpen(&h) {
 			continue
 		}
 		id := h.props.Get(message.PropertyUniqKey)

@@ -17,7 +17,7 @@ func (a *app) pendingCommand(name, what string, code wire.RequestCode, columns .
 		if count < 1 || count > wire.PendingMax {
 			return admin.Usagef("--count must be from 1 to %d", wire.PendingMax)
 		}
-		list, err := a.Pending(ctx, code, cmp.Or(args...), count)
+		list, err := a.Pending(ctx, code, wire.ListPendingRequestHeader{Topic: cmp.Or(args...), MaxNum: count})
 		a.out.Table(columns...)
 		for _, m := range list {
 			cells := []any{output.Time(m.Time), m.Broker, m.Topic, m.ID, m.ProducerGroup}

@@ -133,3 +133,14 @@ func CompactionKey(properties []byte) []byte {
 	}
 	return key
 }
+
+// HasKey reports whether key is one of the keys in the property KEYS.
+func HasKey(properties []byte, key string) bool {
+	keys, _ := GetProperty(properties, PropertyKeys)
+	for one := range bytes.SplitSeq(keys, []byte(" ")) {
+		if string(one) == key {
+			return true
+		}
+	}
+	return false
+}

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"slices"
 	"unicode/utf8"
@@ -35,7 +36,9 @@ type storedMessage struct {
 type messages struct {
 	Items []storedMessage `json:"items"`
 	admin.SearchResult
-	Notes []string `json:"notes,omitempty"`
+	// Waiting has the pending messages with the id or the key, if the topic has no such message.
+	Waiting []admin.PendingMessage `json:"waiting,omitempty"`
+	Notes   []string               `json:"notes,omitempty"`
 
 	work int // bytes read and decompressed
 }
@@ -44,6 +47,14 @@ type messages struct {
 func Messages(r *Request) (any, error) {
 	found := &messages{Items: []storedMessage{}}
 	err := found.find(r)
+	topic, key := r.query.Get("topic"), cmp.Or(r.query.Get("id"), r.query.Get("key"))
+	isAbsent := len(found.Items) == 0 && (err == nil || admin.IsMissing(err))
+	if isAbsent && topic != "" && key != "" && r.rights.cluster {
+		found.Waiting = r.session.FindPending(r.Context(), topic, key, messagesMax)
+	}
+	if len(found.Waiting) > 0 {
+		err = nil
+	}
 	found.Notes = r.sessionNotes()
 	return found, err
 }
@@ -97,7 +108,7 @@ func History(r *Request) (any, error) {
 	return pageOf(r, events, nil), err
 }
 
-// Timers lists the timer messages that are due next.
+// Timers lists the timer messages that are due next, and on request the delayed messages.
 func Timers(r *Request) (any, error) {
 	return r.pending(wire.RequestListTimers)
 }
@@ -108,7 +119,8 @@ func Transactions(r *Request) (any, error) {
 }
 
 func (r *Request) pending(code wire.RequestCode) (any, error) {
-	all, err := r.session.Pending(r.Context(), code, r.query.Get("topic"), itemsMax)
+	h := wire.ListPendingRequestHeader{Topic: r.query.Get("topic"), MaxNum: itemsMax, Delayed: r.query.Get("delayed") == "true"}
+	all, err := r.session.Pending(r.Context(), code, h)
 	return pageOf(r, all, nil), err
 }
 

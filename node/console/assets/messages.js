@@ -74,6 +74,9 @@ function item(m, open = false) {
   return set(node, {open});
 }
 
+const waiting = m => el("p.note", el("span.mono", m.id), ` on ${m.broker} is waiting `,
+  m.producerGroup ? `for the decision of producer group ${m.producerGroup}.` : `until ${format.time(m.time)}.`);
+
 let pressed; // the label of the button that has turned the page, whose successor gets the focus
 
 async function results(query) {
@@ -97,7 +100,7 @@ async function results(query) {
       ].flat(),
       found.notes?.map(text => el("p.warning", text)),
       found.items.length > 0 ? found.items.map((m, i) => item(m, i === 0 && Boolean(!isSearch || query.queue)))
-        : el("p.note", found.incomplete ? "The search is not finished, and has found nothing so far."
+        : found.waiting?.map(waiting) ?? el("p.note", found.incomplete ? "The search is not finished, and has found nothing so far."
           : "No message was found. One that waits for its time or its transaction is not in its topic yet."));
   } catch (error) {
     const hasNone = error.status === 404 && query.topic?.startsWith(deadLetterPrefix); // the first letter creates the topic

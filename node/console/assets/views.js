@@ -202,7 +202,9 @@ export function pending({topic}) {
   const columns = [{title: "Topic", cell: m => topicLink(m.topic)}, {title: "Message id", cell: m => el("span.mono", m.id)}, brokerName];
   return [
     topic && heading("Pending", "pending", topic),
-    list({...shared, title: "Pending timers", resource: "timers", empty: "No timer message is waiting.", columns: [...columns,
+    list({...shared, title: "Pending timers and delays", resource: "timers", params: {...shared.params, delayed: true},
+      empty: "No timer message or delayed message is waiting.", columns: [...columns,
+      {title: "Delay level", number: true, minor: true, cell: m => quiet(format.count(m.level))},
       {title: "Due", cell: m => format.time(m.time)}, {title: "In", number: true, cell: (m, {page}) => format.age(m.time - page.time)}]}),
     list({...shared, title: "Open transactions", resource: "transactions", empty: "No transaction is open.", columns: [...columns,
       {title: "Producer group", cell: m => m.producerGroup}, {title: "Born", cell: m => format.time(m.time)},

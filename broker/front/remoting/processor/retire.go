@@ -117,12 +117,12 @@ func (b *backlog) addPending(r *Request) error {
 	anyTopic := func([]byte) bool { return true }
 	counters := b.Timers.Stats()
 	b.add(wire.BacklogTimers, "", "", counters.Uncopied)
-	timers, err := b.Timers.List(r.Context, wire.PendingMax, anyTopic)
+	timers, err := b.Timers.List(r.Context, wire.PendingMax, "", anyTopic)
 	if err != nil {
 		return err
 	}
 	b.add(wire.BacklogTimers, "", "", lengthOf(timers, counters.Pending))
-	open, err := b.Transactions.List(wire.PendingMax, anyTopic)
+	open, err := b.Transactions.List(wire.PendingMax, "", anyTopic)
 	b.add(wire.BacklogTransactions, "", "", lengthOf(open, b.Transactions.Stats().Pending))
 	return err
 }

@@ -188,10 +188,9 @@ func (s *service) topicStats(r *Request, h wire.TopicRequestHeader) wire.Reply {
 // countUnlisted returns TopicStatsTable.Unlisted for a topic that has listed queues. A service that
 // cannot count is no error, because a broker in trouble must still let its topics be deleted.
 func (s *service) countUnlisted(r *Request, topic string, listed int) (counts map[string]int64, isComplete bool) {
-	const delayedTimeMax = time.Second
 	isOwn := func(name []byte) bool { return string(name) == topic }
-	timers, timersErr := s.Timers.List(r.Context, wire.PendingMax, isOwn)
-	halves, halvesErr := s.Transactions.List(math.MaxInt, isOwn)
+	timers, timersErr := s.Timers.List(r.Context, wire.PendingMax, "", isOwn)
+	halves, halvesErr := s.Transactions.List(math.MaxInt, "", isOwn)
 	delayed, isPartial := s.Delays.CountFor(topic, time.Now().Add(delayedTimeMax))
 	counts = map[string]int64{"timer message": int64(len(timers.Messages)), "delayed message": delayed,
 		"half message": int64(len(halves.Messages))}
