@@ -46,7 +46,8 @@ type Search struct {
 	From            string // a POSITION, as in "consume --from"
 	Before, After   string // Older and Newer of an earlier result
 	// Tail reads backwards from the end down to After, so that it keeps up with any rate.
-	Tail bool
+	Tail   bool
+	Stored string // of the earlier result of a Tail
 }
 
 // SearchResult says which part of each queue a search has covered.
@@ -59,6 +60,8 @@ type SearchResult struct {
 	HasNewer bool   `json:"hasNewer"`
 	Examined int64  `json:"examined"` // the messages between the bounds
 	Skipped  int64  `json:"skipped"`  // messages that a Tail search passed over to keep up
+	// Stored is set by a Tail. It is a bound with the latest store time of each broker.
+	Stored string `json:"stored,omitempty"`
 	// Incomplete means that a limit has stopped the search. The next page goes on from there.
 	Incomplete bool `json:"incomplete"`
 }
@@ -79,6 +82,7 @@ type searcher struct {
 	// now lacks, each with its offset from Search.Before or Search.After. The next page keeps those
 	// offsets, so that it can continue there when the queue's broker has returned.
 	absent    map[queueName]int64
+	stored    map[queueName]int64 // Search.Stored; each broker has only the queue id 0
 	backwards bool
 	bytes     int // pulled
 	inflated  int // decompressed for Text
@@ -111,6 +115,9 @@ func (s *Session) Search(ctx context.Context, query Search, visit Visitor) (Sear
 	}
 	r.merge(scans, visit)
 	r.summarize(scans)
+	if r.Tail {
+		r.result.Stored = r.latestStored(queues)
+	}
 	return r.result, nil
 }
 
@@ -139,12 +146,19 @@ func (r *searcher) open(ctx context.Context) ([]Queue, error) {
 // place finds where the search starts in each queue.
 func (r *searcher) place(ctx context.Context, queues []Queue) ([]*scan, error) {
 	bound, err := parseBound(cmp.Or(r.After, r.Before))
+	if err == nil {
+		r.stored, err = parseBound(r.Stored)
+	}
 	if err != nil {
 		return nil, err
 	}
 	r.absent = maps.Clone(bound)
 	for _, q := range queues {
 		delete(r.absent, queueName{q.Broker.Name, q.ID})
+	}
+	// If a broker is in the route without a queue, that queue is gone for good.
+	for _, b := range MastersOfQueues(queues) {
+		maps.DeleteFunc(r.absent, func(q queueName, _ int64) bool { return r.Tail && q.broker == b.Name })
 	}
 	var from Position
 	if err := from.Set(cmp.Or(r.From, "end")); err != nil {
@@ -156,7 +170,7 @@ func (r *searcher) place(ctx context.Context, queues []Queue) ([]*scan, error) {
 		// count as newer than the bound.
 		s.start = min(max(bound[queueName{q.Broker.Name, q.ID}], q.MinOffset), q.MaxOffset)
 		if r.Tail {
-			s.MinOffset = s.start
+			s.MinOffset, err = r.firstUnseen(ctx, q, s.start)
 			s.start = q.MaxOffset
 		} else if len(bound) == 0 {
 			s.start, err = r.reader.Resolve(ctx, from, q)
@@ -164,6 +178,31 @@ func (r *searcher) place(ctx context.Context, queues []Queue) ([]*scan, error) {
 		s.reached = s.start
 		return s, err
 	})
+}
+
+// firstUnseen returns the offset down to which a Tail reads. That is normally the offset that it
+// has reached. But a topic that is deleted and created again begins at offset 0, and so can have
+// new messages before that offset. Their store time gives them away.
+func (r *searcher) firstUnseen(ctx context.Context, q Queue, reached int64) (int64, error) {
+	seen := r.stored[queueName{broker: q.Broker.Name}]
+	if seen == 0 || q.LastUpdateTimestamp <= seen {
+		return reached, nil
+	}
+	first, err := r.reader.Resolve(ctx, Position{time: time.UnixMilli(seen + 1)}, q)
+	return min(first, reached), err
+}
+
+// latestStored returns SearchResult.Stored.
+func (r *searcher) latestStored(queues []Queue) string {
+	for _, q := range queues {
+		name := queueName{broker: q.Broker.Name}
+		r.stored[name] = max(r.stored[name], q.LastUpdateTimestamp)
+	}
+	bound := url.Values{}
+	for name, millis := range r.stored {
+		addToBound(bound, name, millis)
+	}
+	return bound.Encode()
 }
 
 // readRange returns the matches from an offset on, and how far it has got. That is before end if

@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -266,4 +267,24 @@ func TestConsoleFindsPendingMessages(t *testing.T) {
 		})
 	}
 	testutil.Contains(t, "an unknown id", s.api("messages?topic=T&id=NONE", "items"), "404 topic T has no message")
+}
+
+func TestATailOutlastsItsTopic(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	var page searchPage
+	// The new topic has fewer messages than the old topic, then as many, and then more.
+	for _, texts := range []string{"c, b, a", "e, d", "g, f", "j, i, h"} {
+		s.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "T"}, "")
+		time.Sleep(2 * time.Millisecond) // store times are in whole milliseconds
+		for _, text := range slices.Backward(strings.Split(texts, ", ")) {
+			s.send("T", 0, text)
+		}
+		tail := func() string {
+			return url.Values{"topic": {"T"}, "tail": {"true"}, "after": {page.Newer}, "stored": {page.Stored}}.Encode()
+		}
+		s.awaitAPI("messages?"+tail(), "text", texts)
+		page = s.search(tail())
+		testutil.Equal(t, "repeated messages", len(s.search(tail()).Items), 0)
+	}
 }

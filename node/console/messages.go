@@ -83,7 +83,8 @@ func (m *messages) find(r *Request) (err error) {
 	default:
 		search := admin.Search{Topic: get("topic"), Tag: get("tag"), SQL: get("sql"), Text: get("text"),
 			Queue: int32(r.number("queue", -1, math.MaxInt32)),
-			Count: messagesMax, From: get("from"), Before: get("before"), After: get("after"), Tail: get("tail") == "true"}
+			Count: messagesMax, From: get("from"), Before: get("before"), After: get("after"),
+			Tail: get("tail") == "true", Stored: get("stored")}
 		m.SearchResult, err = r.session.Search(r.Context(), search, m.add)
 	}
 	for _, record := range slices.Backward(records) {

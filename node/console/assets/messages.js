@@ -111,7 +111,7 @@ async function results(query) {
 // tail asks for the newest messages since its last update. On a busy topic it skips the others.
 function tail(query) {
   const rows = el("div"), status = muted(""), note = el("p.note", "Waiting for messages."), pause = el("button", "Pause");
-  let after, skipped = 0, busy = false, paused = false;
+  let after, stored, skipped = 0, busy = false, paused = false;
   const setPaused = on => { paused = on; pause.textContent = on ? "Resume" : "Pause"; };
   pause.onclick = () => setPaused(!paused);
   rows.onclick = () => setPaused(true); // or the message would move away while it is read
@@ -120,9 +120,10 @@ function tail(query) {
     if (busy || paused) return;
     busy = true;
     try {
-      const found = await api("messages", {...query, after});
+      const found = await api("messages", {...query, after, stored});
       if (paused) return;
       after = found.newer;
+      stored = found.stored;
       skipped += found.skipped;
       rows.prepend(...found.items.map(m => item(m)));
       while (rows.children.length > tailMax) rows.lastChild.remove();
