@@ -40,12 +40,13 @@ type messages struct {
 	Waiting []admin.PendingMessage `json:"waiting,omitempty"`
 	Notes   []string               `json:"notes,omitempty"`
 
-	work int // bytes read and decompressed
+	isWhole bool // the response is one message with its whole body
+	work    int  // bytes read and decompressed
 }
 
 // Messages finds messages by id or key, or searches the queues of a topic.
 func Messages(r *Request) (any, error) {
-	found := &messages{Items: []storedMessage{}}
+	found := &messages{Items: []storedMessage{}, isWhole: r.query.Get("whole") == "true"}
 	err := found.find(r)
 	topic, key := r.query.Get("topic"), cmp.Or(r.query.Get("id"), r.query.Get("key"))
 	isAbsent := len(found.Items) == 0 && (err == nil || admin.IsMissing(err))
@@ -149,6 +150,11 @@ func (m *messages) add(broker string, v *message.View) (more bool) {
 		}
 	}
 	item.BodyBytes = len(body)
+	if m.isWhole {
+		item.Binary = bytes.Clone(body)
+		m.Items = append(m.Items, item)
+		return false
+	}
 	item.Truncated = len(body) > bodyBytesMax
 	if item.Truncated {
 		end := bodyBytesMax

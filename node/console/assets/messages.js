@@ -36,6 +36,24 @@ function body(m) {
   return [text, indented && el("label.muted", asStored, "As stored")];
 }
 
+// downloadButton saves the whole body. Only its place in a queue finds a message of a batch or of the
+// tier, and only its offset id finds one in a topic that cannot be read.
+function downloadButton(m) {
+  const problem = el("span.error");
+  async function fetchBody(query) {
+    const {items: [found]} = await api("messages", {...query, whole: true});
+    if (!["offsetId", "offset", "bodyBytes"].every(name => found?.[name] === m[name])) throw new Error("the message is no longer stored");
+    return new Blob([Uint8Array.from(atob(found.binary ?? ""), c => c.charCodeAt(0))]);
+  }
+  const onclick = () => fetchBody({topic: m.topic, broker: m.broker, queue: m.queue, from: m.offset}).catch(() => fetchBody({id: m.offsetId})).then(blob => {
+    const href = URL.createObjectURL(blob);
+    set(el("a"), {href, download: `${m.id}.bin`}).click();
+    URL.revokeObjectURL(href);
+    problem.textContent = "";
+  }, error => { problem.textContent = error.message; });
+  return [set(el("button", "Download the body"), {onclick}), problem];
+}
+
 function details(m) {
   const remark = m.compressed ? "The body cannot be decompressed and is shown as stored." : m.truncated && "Only the start of the body is shown.";
   const source = property(m, "RETRY_TOPIC") ?? m.topic, isDead = m.topic.startsWith(deadLetterPrefix);
@@ -56,7 +74,7 @@ function details(m) {
         el("h3", "Properties"), m.properties.length > 0 ? properties(m.properties) : muted("The application has set none."),
         el("details.internal", el("summary", "Internal properties"), properties([["Offset id", m.offsetId], ...m.internal])))),
     body(m),
-    remark && el("p.muted", remark),
+    el("div.actions", remark && muted(remark), downloadButton(m)),
     source === m.topic ? history(m) : el("p", link("The source message and its history", "messages", {topic: source, id: m.id})),
     source === m.topic && !isDead && el("p", redeliverButton(m)),
     isDead && el("p", redriveButton(m.topic.slice(deadLetterPrefix.length), m.id)));
