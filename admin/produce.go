@@ -130,6 +130,9 @@ func (p *Producer) Connect(ctx context.Context) error {
 // Next returns the queue to which the next message goes.
 func (p *Producer) Next() Queue { return p.targets[(p.first+p.sent)%len(p.targets)] }
 
+// CreatesTopic reports whether the topic was missing at Connect.
+func (p *Producer) CreatesTopic() bool { return p.missing }
+
 // Count returns the number of messages that have been stored.
 func (p *Producer) Count() int { return p.sent }
 

@@ -236,7 +236,7 @@ func TestConsoleChangesAndHistory(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, "peregrine.dev=true", "traceTopicEnable=true")
 	s.change("create-topic", `{"topic":"T"}`, 200, `"question":"create topic T`)
-	s.change("send", `{"topic":"T","body":"x"}`, 200, `"question":"send a message`)
+	s.change("send", `{"topic":"T","body":"x"}`, 200, `to topic T, and so create that topic`)
 	s.awaitAPI("messages?topic=T", "items", `404 topic T does not exist; see "peregrine topic list"`)
 	s.change("create-topic", `{"topic":"T","queues":"1","type":"FIFO","confirmed":true}`, 200, "created topic T")
 	s.awaitAPI("settings?topic=T", "readQueues attributes", "1 map[message.type:FIFO]")

@@ -53,6 +53,8 @@ type changeRun struct {
 	session  *admin.Session
 	out      *output.Printer
 	subjects []string // the names of the group and the topic, for the audit log
+
+	messageID string // of the message that was sent
 }
 
 // question is the error of an action that has changed nothing, because it needs a confirmation. It
@@ -90,19 +92,27 @@ func (r *changeRun) send(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.confirm(fmt.Sprintf("send a message of %d bytes to topic %s", len(r.Body), r.Topic)); err != nil {
-		return err
-	}
-
 	if err := producer.Connect(ctx); err != nil {
 		return err
 	}
+	action := fmt.Sprintf("send a message of %d bytes to topic %s", len(r.Body), r.Topic)
+	if producer.CreatesTopic() {
+		action += ", and so create that topic, which does not exist yet"
+	}
+	if err := r.confirm(action); err != nil {
+		return err
+	}
+
 	sent, err := producer.Send(ctx, []byte(r.Body))
 	if err != nil {
 		return err
 	}
 	if sent.CreatedTopic {
 		r.session.AddNote("created topic " + r.Topic)
+	}
+	r.messageID = sent.OffsetID
+	if delay > 0 {
+		r.messageID = sent.ID // the offset id is that of the timer, and not of the message that it delivers
 	}
 	changetable.StartSent(r.out)
 	changetable.Sent(r.out, sent)
@@ -233,6 +243,8 @@ type outcome struct {
 	Question string   `json:"question,omitempty"` // nothing has been changed
 	Output   string   `json:"output"`
 	Notes    []string `json:"notes,omitempty"`
+
+	MessageID string `json:"messageId,omitempty"` // finds the message that was sent
 }
 
 // Change runs the action that the path value "action" names. Unless the request is confirmed, it
@@ -268,7 +280,7 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 			c.audit(r, run.subjects, err)
 		}
 		err = cmp.Or(err, run.out.Flush())
-		return outcome{Output: fmt.Sprintf("%.*s", bodyBytesMax, text.String()), Notes: r.sessionNotes()}, err
+		return outcome{Output: fmt.Sprintf("%.*s", bodyBytesMax, text.String()), Notes: r.sessionNotes(), MessageID: run.messageID}, err
 	})
 }
 

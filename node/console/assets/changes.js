@@ -2,7 +2,7 @@
 // the server asks about it, and the result.
 
 import * as format from "./format.js";
-import {api, choice, el, field, post, set} from "./parts.js";
+import {api, choice, el, field, link, post, set} from "./parts.js";
 
 // access.readOnly says why the server refuses changes, or is empty. access.tenant is set if the user
 // sees only its own topics and groups, and is undefined until that is known.
@@ -15,25 +15,28 @@ const valuesOf = labels => Object.fromEntries(labels.map(({control}) => [control
 // begins with the question.
 function openDialog(title, action, labels, fixed, select = values => values) {
   const inputs = el("div.fields", labels), message = set(el("div"), {role: "status"});
-  const cancel = set(el("button", "Cancel"), {type: "button", onclick: () => dialog.close()});
+  const cancel = set(el("button", "Cancel"), {type: "button", onclick: event => event.detail > 1 || (canGoBack() ? edit() : dialog.close())});
   const next = el("button.primary", "Continue");
   const form = el("form", el("h2", title), inputs, message, el("div.buttons", cancel, next));
   let asked = null; // the values that the question is about
+  const canGoBack = () => Boolean(asked) && labels.length > 0;
 
   function edit(...content) {
     asked = null;
     inputs.hidden = false;
     next.textContent = "Continue";
+    cancel.textContent = "Cancel";
     message.replaceChildren(...content);
   }
   function ask(values, question) {
     asked = values;
     inputs.hidden = true;
     next.textContent = "Confirm";
+    cancel.textContent = canGoBack() ? "Back" : "Cancel";
     message.replaceChildren(el("p.question", `This will ${question}.`));
-    cancel.focus(); // so that a repeated Enter confirms nothing
   }
   function finish(...content) {
+    asked = null;
     inputs.hidden = next.hidden = true;
     cancel.textContent = "Close";
     message.replaceChildren(el("div", ...content));
@@ -49,15 +52,22 @@ function openDialog(title, action, labels, fixed, select = values => values) {
     try {
       const result = await post(`changes/${action}`, {...values, confirmed: Boolean(asked)});
       if (result.question) ask(values, result.question);
-      else finish(el("p", asked ? "Done." : "Nothing to do."), result.notes?.map(text => el("p.muted", text)), result.output && el("pre", result.output));
+      else finish(el("p", asked ? "Done." : "Nothing to do."), result.notes?.map(text => el("p.muted", text)), result.output && el("pre", result.output),
+        result.messageId && el("div.actions", link("Show the message", "messages", {topic: values.topic, id: result.messageId})));
       if (next.hidden) dispatchEvent(new Event("changed"));
     } catch (error) {
       edit(el("p.error", error.message));
     }
     next.disabled = cancel.disabled = false;
+    (inputs.hidden ? cancel : next).focus(); // so that a repeated Enter confirms nothing
   };
   if (access.readOnly) finish(el("p", `This console is read-only: ${access.readOnly}.`));
   const dialog = showDialog(title, form);
+  dialog.oncancel = event => { // Escape
+    if (!canGoBack()) return;
+    event.preventDefault();
+    cancel.click();
+  };
   if (labels.length === 0 && !access.readOnly) form.requestSubmit();
 }
 
