@@ -288,3 +288,14 @@ func TestATailOutlastsItsTopic(t *testing.T) {
 		testutil.Equal(t, "repeated messages", len(s.search(tail()).Items), 0)
 	}
 }
+
+func TestConsoleListsAClientOnce(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	for _, group := range []string{"shop", "mail"} {
+		s.do(s.dial(), client.Request{Code: wire.RequestHeartBeat,
+			Body: fmt.Appendf(nil, `{"clientID":"app@1","producerDataSet":[{"groupName":%q}]}`, group)})
+	}
+	s.awaitAPI("connections", "clientId producers", "app@1 [mail shop]")
+	s.awaitAPI("connections?q=SHOP", "clientId", "app@1")
+}

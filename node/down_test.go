@@ -250,7 +250,7 @@ func TestTheConsoleOfASlaveShowsTheCluster(t *testing.T) {
 
 	master.join("one", "g", "T", "*")
 	slave.join("one", "g", "T", "*")
-	slave.awaitAPI("connections", "clientId", "one, one")
+	slave.awaitAPI("connections", "clientId", "one")
 	slave.awaitAPI("connections?group=g", "clientId", "one")
 }
 

@@ -389,11 +389,23 @@ type connection struct {
 	Subscription string `json:"subscription,omitempty"`
 }
 
+// host tells apart the machines that use the same client id by mistake.
+func (c *connection) host() string { return c.Address[:max(strings.LastIndexByte(c.Address, ':'), 0)] }
+
+func (c *connection) add(other connection) {
+	c.Idle = min(c.Idle, other.Idle)
+	c.Producers = firstNames(append(c.Producers, other.Producers...))
+	c.Consumers = firstNames(append(c.Consumers, other.Consumers...))
+}
+
+// firstNames overwrites names.
+func firstNames(names []string) []string {
+	slices.Sort(names)
+	names = slices.Compact(names)
+	return append([]string{}, names[:min(len(names), namesMax)]...)
+}
+
 var connectionsView = view[connection]{"connections", func(l *local) (p part[connection]) {
-	first := func(names []string) []string {
-		slices.Sort(names)
-		return append([]string{}, names[:min(len(names), namesMax)]...)
-	}
 	declared := l.view.Declared(l.query.Get("group"))
 	for _, client := range l.view.Clients() {
 		// A user without Get on the cluster sees the members of its own groups, but not which other
@@ -408,9 +420,9 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 		address, group := client.Remote.String(), l.query.Get("group")
 		member := group == "" || slices.Contains(client.Consumers, group)
 		subscription := monitor.WithoutTopics(declared[client.ID], func(topic string) bool { return !l.rights.topic(topic) })
-		if member && (l.matches(client.ID, address) || l.matches(client.Consumers...)) {
+		if member && l.matches(slices.Concat([]string{client.ID, address}, client.Producers, client.Consumers)...) {
 			p.Items = append(p.Items, connection{l.name, client.ID, address, client.Protocol(), client.Language.String(), client.Release(),
-				message.SteadyNow() - client.LastSeen, first(client.Producers), first(client.Consumers), subscription})
+				message.SteadyNow() - client.LastSeen, firstNames(client.Producers), firstNames(client.Consumers), subscription})
 		}
 	}
 	return p
@@ -418,12 +430,14 @@ var connectionsView = view[connection]{"connections", func(l *local) (p part[con
 
 // Connections lists the clients of both protocols, or the members of a group.
 func Connections(r *Request) (any, error) {
-	all := connectionsView.gather(r)
-	if r.query.Get("group") != "" {
-		// List each member once, although a Remoting member connects to each replica of each
-		// broker name.
-		byID := func(a, b connection) int { return cmp.Compare(a.ClientID, b.ClientID) }
-		all = combine(all, byID, func(member *connection, other connection) { member.Idle = min(member.Idle, other.Idle) })
-	}
+	// A Remoting client connects to each replica of each broker name, and the slaves forward its
+	// heartbeats. So list it once for each broker name, or once in all as the member of a group.
+	isOfGroup := r.query.Get("group") != ""
+	all := combine(connectionsView.gather(r), func(a, b connection) int {
+		if isOfGroup || a.ClientID != b.ClientID {
+			return cmp.Compare(a.ClientID, b.ClientID)
+		}
+		return cmp.Or(cmp.Compare(a.Broker, b.Broker), cmp.Compare(a.host(), b.host()))
+	}, (*connection).add)
 	return pageOf(r, all, nil), nil
 }
