@@ -293,7 +293,7 @@ func TestMessagesAndLiteTopicsInBrowser(t *testing.T) {
 
 // Each of two brokers has a lag of 2 for the group of red, and one of 4 for that of blue.
 func TestATeamsChartsInBrowser(t *testing.T) {
-	a, _ := startTeams(t)
+	a, other := startTeams(t)
 	b := browser.Start(t, a.url)
 	b.LogIn("red", "hunter2")
 	awaitLag := func(want string) {
@@ -319,6 +319,12 @@ func TestATeamsChartsInBrowser(t *testing.T) {
 	awaitLag("4")
 	look("team-topic")
 	b.Click("Newest messages", "4 messages", "red-body")
+
+	for _, s := range []*testServer{a, other} {
+		s.call(wire.RequestAuthCreateUser, wire.UserRequestHeader{Username: "newcomer"}, `{"password":"hunter2"}`)
+	}
+	b.LogIn("newcomer", "hunter2")
+	b.Open("topics", "No topics are visible to this user")
 
 	b.LogIn("root", "hunter2")
 	b.Open("topics?name=red-topic", "blue-group", "Pending")

@@ -23,12 +23,14 @@ const brokerName = {title: "Broker", cell: item => item.broker};
 const topicName = {title: "Topic", sort: "", cell: t => topicLink(t.name)};
 const groupName = {title: "Group", sort: "", wraps: true, cell: g => el("div.named", groupLink(g.name), g.problems?.map(problemBadge))};
 const groupState = {title: "Members", cell: g => (g.members > 0 ? badge(`${g.members} online`, "good") : badge("offline"))};
-const topicList = {resource: "topics", key: t => t.name, empty: "No topics yet. Send a message: peregrine produce orders hello"};
-const groupList = {resource: "groups", key: g => g.name, empty: "No consumer groups yet."};
+const hiddenFromTenant = kind => rights.tenant && `No ${kind} are visible to this user, who needs the permission Get on them.`;
+const topicList = () => ({resource: "topics", key: t => t.name,
+  empty: hiddenFromTenant("topics") || "No topics yet. Send a message: peregrine produce orders hello"});
+const groupList = () => ({resource: "groups", key: g => g.name, empty: hiddenFromTenant("groups") || "No consumer groups yet."});
 
-const busiestTopics = () => list({...topicList, title: "Busiest topics", params: {sort: "recentIn", limit: 5}, more: "topics",
+const busiestTopics = () => list({...topicList(), title: "Busiest topics", params: {sort: "recentIn", limit: 5}, more: "topics",
   columns: [topicName, perSecond("In/s", "messagesIn"), perSecond("Out/s", "messagesOut"), minor(number("Retained", "retained"))]});
-const largestLags = onPage => list({...groupList, title: "Groups with a problem or the most lag", params: {sort: "urgency", limit: 5}, more: "groups",
+const largestLags = onPage => list({...groupList(), title: "Groups with a problem or the most lag", params: {sort: "urgency", limit: 5}, more: "groups",
   columns: [groupName, groupState, minor(oldest), lag], onPage});
 
 const stallMark = ({at, lengthNanos, cause, detail}) => ({from: at, to: at + lengthNanos / 1e6,
@@ -139,7 +141,7 @@ export function topics({name}) {
       ]}),
     ];
   }
-  return [list({...topicList, title: "Topics", filter: "Filter by name", system: "System and retry topics", actions: createTopicButton(), columns: [
+  return [list({...topicList(), title: "Topics", filter: "Filter by name", system: "System and retry topics", actions: createTopicButton(), columns: [
     {...topicName, cell: t => [topicLink(t.name), t.type && badge(t.type.toLowerCase()), access(t) && badge(access(t), "warn")]},
     number("Brokers", "brokers"), number("Queues", "queues"), {...perSecond("In/s", "messagesIn"), sort: "recentIn"},
     perSecond("Bytes in/s", "bytesIn", format.bytes),
@@ -173,7 +175,7 @@ export function groups({name}) {
       ]}),
     ];
   }
-  return [list({...groupList, title: "Consumer groups", params: {sort: "urgency"}, filter: "Filter by name", system: "System groups", columns: [
+  return [list({...groupList(), title: "Consumer groups", params: {sort: "urgency"}, filter: "Filter by name", system: "System groups", columns: [
     groupName, groupState, {title: "Mode", minor: true, cell: g => [g.mode || muted("–"), g.broadcasting && ", broadcast"]},
     minor(number("Topics", "topics")), minor(number("Rebalances", "rebalances")), ...consumption(number("Dead letters", "deadLetters", "deadLetters")),
   ]})];
