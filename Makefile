@@ -51,7 +51,7 @@ RACE = $(addprefix ./broker/,tables/acl tables/clients engine replica/ha replica
 RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: help build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) test-migration \
-  test-outages integration race race-quick simulation-binary simulate simulate-fixed simulate-repeats \
+  test-outages browser integration race race-quick simulation-binary simulate simulate-fixed simulate-repeats \
   mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo clean
 
 build:
@@ -193,6 +193,10 @@ INTEGRATION_FILES = $(shell grep -rlE --include='*_test.go' '^//go:build .*integ
 integration: require-integration quick-build
 	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) \
 	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
+
+# Opens every page of the console in Chromium. test-full also runs the slower tests of node/browser_test.go.
+browser: require-browser
+	@$(GOTEST) -tags full -count=1 -parallel 3 ./node -run "^($$(grep -ho '^func Test\w*' node/browser_pages_test.go | cut -c6- | paste -sd'|'))$$"
 
 # Go can crash here with a SIGSEGV inside the race detector, with "synctest bubble" in the first lines of the trace. All timers of
 # a bubble share one context of the detector, and two threads use that context at once if both set a timer that is already due. That

@@ -64,6 +64,9 @@ for suite; do
 	integration)
 		need_java
 		;;
+	browser)
+		need_programs chromium
+		;;
 	clients)
 		need_java
 		need_python

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/cdproto/browser"
 	"github.com/chromedp/cdproto/cdp"
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/input"
@@ -27,6 +28,8 @@ import (
 	"github.com/chromedp/cdproto/page"
 	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
+
+	"peregrine/internal/testutil"
 )
 
 var screenshots = flag.String("screenshots", "", "write screenshots of the console to this directory")
@@ -228,8 +231,30 @@ func (b *Tab) Reload(texts ...string) {
 func (b *Tab) Click(label string, texts ...string) {
 	b.t.Helper()
 	b.Await(`[...document.querySelectorAll("a, button")].filter(e => e.textContent === ` + Quote(label) + `)` +
-		`.slice(0, 1).map(e => e.click()).length`)
+		`.slice(0, 1).map(e => { e.focus(); e.click(); }).length`)
 	b.AwaitText(texts...)
+}
+
+// Download clicks a button, and returns the content of the file that the browser then saves.
+func (b *Tab) Download(label string) []byte {
+	b.t.Helper()
+	dir := b.t.TempDir()
+	call(b, browser.SetDownloadBehavior, browser.SetDownloadBehaviorParams{Behavior: "allow", DownloadPath: dir})
+	b.Click(label)
+	var files []string
+	testutil.Eventually(b.t, "the download", func() bool {
+		files, _ = filepath.Glob(filepath.Join(dir, "[^.]*"))
+		return len(files) == 1 && filepath.Ext(files[0]) != ".crdownload"
+	})
+	content, err := os.ReadFile(files[0])
+	b.check(err)
+	return content
+}
+
+// SetTimeZone takes a name such as "Asia/Shanghai".
+func (b *Tab) SetTimeZone(name string) {
+	b.t.Helper()
+	call(b, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: name})
 }
 
 // Type replaces the content of the field that matches a CSS selector.

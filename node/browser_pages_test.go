@@ -1,0 +1,214 @@
+//go:build full
+
+package node
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"peregrine/internal/testutil"
+	"peregrine/internal/testutil/browser"
+	"peregrine/wire"
+)
+
+// `make browser`, and so CI, runs the tests of this file. Keep them quick.
+
+// leastContrast is the lowest ratio of luminances, as WCAG defines it, of a badge in any tone.
+const leastContrast = `(() => {
+	const canvas = new OffscreenCanvas(1, 1).getContext("2d", {willReadFrequently: true});
+	const luminance = (...layers) => {
+		for (const color of layers) { canvas.fillStyle = color; canvas.fillRect(0, 0, 1, 1); }
+		const [r, g, b] = [...canvas.getImageData(0, 0, 1, 1).data].map(v => ((v / 255 + 0.055) / 1.055) ** 2.4);
+		return 0.2126 * r + 0.7152 * g + 0.0722 * b + 0.05;
+	};
+	const badge = document.querySelector("#state"), page = getComputedStyle(document.body).backgroundColor;
+	return Math.min(...["", "good", "bad", "warn", "blue", "violet"].map(tone => {
+		badge.className = "badge " + tone;
+		const {color, backgroundColor} = getComputedStyle(badge), ratio = luminance(color) / luminance(page, backgroundColor);
+		return Math.max(ratio, 1 / ratio);
+	}));
+})()`
+
+const focused = "document.activeElement.textContent"
+
+func TestEveryPageInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, "channelExpiredTimeout=3600000")
+	id := s.send("orders", 0, "first order")
+	s.send("orders", 0, "later", "UNIQ_KEY", "7F0000010A2B", "TIMER_DELAY_SEC", "3600")
+	s.send("orders", 0, "later", "UNIQ_KEY", "7F0000010A2C", "DELAY", "18")
+	s.beginTransaction("orders", "7F0000010A2D")
+	s.join("app@1", "billing", "orders", "*")
+	s.commit("billing", "orders", 0, 0)
+	b := browser.Start(t, s.url)
+	var opened []string
+	for _, page := range [][]string{
+		{"overview", "ready", "Commit log offsets", "orders", "billing"},
+		{"brokers", "this node", "Name servers"},
+		{"topics", "Bytes in/s", "orders"},
+		{"topics?name=orders", "read and write", "billing", "ago"},
+		{"groups", "Rebalances", "1 online"},
+		{"groups?name=billing", "Diagnosis", "app@1", "Next message"},
+		{"stack?group=billing&member=absent", "has no member"},
+		{"connections", "Producer for", "app@1"},
+		{"messages", "Choose a topic"},
+		{"messages?id=" + id, "first order", "Internal properties", "History", "billing"},
+		{"messages?topic=orders&tail=true", "Pause", "first order"},
+		{"messages?topic=orders&id=7F0000010A2B", "7F0000010A2B on broker-a is waiting until 20"},
+		{"pending", "Delay level", "7F0000010A2B", "7F0000010A2C", "7F0000010A2D"},
+		{"users", "No users", "No quotas"},
+	} {
+		b.Open(page[0], page[1:]...)
+		view, _, _ := strings.Cut(page[0], "?")
+		b.Look(fmt.Sprintf("page-%02d-%s", len(opened), view))
+		opened = append(opened, "#"+view)
+	}
+	for link := range strings.FieldsSeq(b.Eval(`[...document.querySelectorAll("nav a")].map(a => a.hash).join(" ")`)) {
+		testutil.Contains(t, "the pages that were opened", strings.Join(opened, " "), link)
+	}
+	b.Await(leastContrast + " >= 4.5")
+}
+
+// relay passes requests on to a console, unless it plays a broker that is dead or frozen.
+type relay struct {
+	url    string
+	isDead atomic.Bool
+	freeze sync.RWMutex // requests wait while it is locked
+}
+
+func startRelay(t *testing.T, s *testServer) *relay {
+	target, err := url.Parse(s.url)
+	s.check(err)
+	g, proxy := &relay{}, &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(target) }}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		g.freeze.RLock()
+		defer g.freeze.RUnlock()
+		if g.isDead.Load() {
+			panic(http.ErrAbortHandler)
+		}
+		proxy.ServeHTTP(w, r)
+	}))
+	t.Cleanup(server.Close)
+	g.url = server.URL
+	return g
+}
+
+func TestOldFiguresLookOldInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.createTopics("orders")
+	g := startRelay(t, s)
+	b := browser.Start(t, g.url)
+	const isGrey = `getComputedStyle(document.querySelector("main")).filter === "grayscale(1)"`
+	awaitWarning := func() {
+		t.Helper()
+		b.AwaitTextIn("#problem", "Not updating: the broker does not respond. This page shows the state of 20")
+		b.AwaitTextIn("#state", "unavailable")
+		b.Await(isGrey)
+	}
+	b.Open("topics?name=orders", "ready", "First offset", "read and write")
+	g.isDead.Store(true)
+	awaitWarning()
+	b.Look("dead")
+	b.Await(`scrollTo(0, 9999), scrollY > 100 && document.querySelector("#problem").getBoundingClientRect().top === 0`)
+	g.isDead.Store(false)
+	b.Await("!(" + isGrey + `) && document.querySelector("#problem").hidden`)
+
+	// The warning must not wait for a request to fail, so let none time out.
+	b.Eval("AbortSignal.timeout = () => undefined")
+	func() {
+		g.freeze.Lock()
+		defer g.freeze.Unlock()
+		awaitWarning()
+	}()
+	b.Await("!(" + isGrey + ")")
+
+	s.call(wire.RequestDeleteTopicInBroker, &wire.TopicRequestHeader{Topic: "orders"}, "")
+	b.Await(`/^Topics \/ orders\s+there is no topic "orders"$/.test(document.querySelector("main").innerText)`)
+	b.Look("deleted")
+	s.createTopics("orders")
+	b.AwaitText("First offset", "read and write")
+
+	// The first chart of the overview gets samples from before and after an outage of 40 s.
+	b.Eval(`import("./console/views.js").then(({overview}) => {
+		const samples = [0, 2, 4, 44, 46, 48].map(second => ({time: 1.8e12 + 1000 * second, in: 5}));
+		const [chart] = overview({}, {samples}).find(Array.isArray);
+		document.querySelector("main").replaceChildren(chart.node);
+		chart.update();
+	})`)
+	const hasLineAt = `(share => {
+		const canvas = document.querySelector("canvas"), copy = new OffscreenCanvas(canvas.width, canvas.height).getContext("2d");
+		const plot = document.querySelector(".u-over");
+		copy.drawImage(canvas, 0, 0);
+		const {data} = copy.getImageData(plot.offsetLeft + share * plot.offsetWidth, 0, 1, canvas.height);
+		return data.some((red, i) => i % 4 === 0 && red < 80 && data[i + 2] > 200 && data[i + 3] > 120);
+	})`
+	b.Await(hasLineAt + "(0.05) && " + hasLineAt + "(0.95) && !" + hasLineAt + "(0.5)")
+}
+
+func TestTheViewIsKeptInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, "peregrine.dev=true")
+	for i := range 45 {
+		s.createTopics(fmt.Sprintf("zone-%02d", i))
+		s.send("orders", 0, fmt.Sprintf("order %02d", i))
+	}
+	b := browser.Start(t, s.url)
+	b.Open("topics", "1–25 of 46")
+	b.Type("[type=search]", "zone")
+	b.Click("Retained", "1–25 of 45")
+	testutil.Equal(t, "the focus after sorting", b.Eval(focused), "Retained")
+	b.Click("Next", "26–45 of 45")
+	testutil.Equal(t, "the focus on the last page", b.Eval(focused), "Next")
+	b.Click("zone-44", "First offset")
+	b.Eval("history.back()")
+	b.AwaitText("26–45 of 45")
+	b.Reload("26–45 of 45")
+	b.AwaitTextIn("th[aria-sort]", "Retained")
+	testutil.Equal(t, "the filter", b.Eval(`document.querySelector("[type=search]").value`), "zone")
+
+	turn := func(button, first string) {
+		t.Helper()
+		b.Click(button)
+		b.Await(`document.querySelector(".item").innerText.includes("` + first + `") && ` + focused + ` === "` + button + `"`)
+	}
+	b.Open("messages?topic=orders", "order 44")
+	turn("Older", "order 24")
+	turn("Newer", "order 44")
+	b.SetTimeZone("Asia/Shanghai")
+	b.Choose("select", "from")
+	b.Type("[name=from]", "2020-01-31 08:00")
+	b.Click("Find", "oldest first")
+	testutil.Contains(t, "the address", b.Eval("location.hash"), "2020-01-31T00")
+	testutil.Equal(t, "the typed time", b.Eval(`document.querySelector("[name=from]").value`), "2020-01-31 08:00")
+	turn("Newer", "order 20")
+	turn("Older", "order 00")
+
+	b.Click("Send a message")
+	b.Type("dialog [name=topic]", "ordres")
+	b.Type("dialog [name=body]", "a long text")
+	b.Click("Continue", "to topic ordres, and so create that topic, which does not exist yet")
+	b.Click("Back", "Continue")
+	b.Type("dialog [name=topic]", "orders")
+	b.Click("Continue", "This will send a message of 11 bytes to topic orders.")
+	b.Click("Confirm", "Done.")
+	b.Look("sent")
+	testutil.Equal(t, "the focus after the change", b.Eval(focused), "Close")
+	b.Click("Show the message", "Internal properties", "a long text")
+	b.Click("Send a message")
+	b.Click("Cancel")
+	b.Await(focused + ` === "Send a message"`)
+
+	body := strings.Repeat("é0123456789", 100_000)
+	b.Open("messages?id="+s.sendCompressed("orders", 1, []byte(body)), "Only the start of the body is shown")
+	if got := string(b.Download("Download the body")); got != body {
+		t.Errorf("the download has %d bytes, and differs from the %d that were sent", len(got), len(body))
+	}
+}
