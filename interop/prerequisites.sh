@@ -148,7 +148,7 @@ for suite; do
 		[ -d /sys/fs/cgroup/memory ] || grep -qsw memory /sys/fs/cgroup/cgroup.controllers || lacks "the memory controller of cgroup v1 or v2"
 		;;
 	full-packages)
-		need_programs cc:gcc chromium prometheus promtool:prometheus
+		need_programs cc:gcc chromium shellcheck prometheus promtool:prometheus
 		;;
 	*)
 		echo "$0: unknown suite \"$suite\"; add what it needs to this script" >&2
