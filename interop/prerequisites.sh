@@ -24,7 +24,10 @@ need_programs() {
 	done
 }
 
-need_java() { need_programs java:default-jdk-headless javac:default-jdk-headless mvn:maven; }
+need_java() {
+	javac --release 25 -version >/dev/null 2>&1 || lacks "a JDK of Java 25 or later"
+	need_programs mvn:maven
+}
 
 need_python() {
 	python3 -c 'import ensurepip, venv' 2>/dev/null || lacks "the program python3 with the module venv" python3-venv
