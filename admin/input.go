@@ -98,6 +98,11 @@ func (p *Position) Set(text string) (err error) {
 	return errors.New("expected beginning, end, an offset, a duration such as 15m or a time such as 2026-01-31T08:00")
 }
 
+// IsAfter reports whether both positions are times, and p is the later time.
+func (p *Position) IsAfter(other Position) bool {
+	return !other.time.IsZero() && p.time.After(other.time)
+}
+
 // parseTime sets millis to the Unix time of a Position that is an age or a time, unless text is
 // empty.
 func parseTime(text string, millis *int64) error {

@@ -64,6 +64,7 @@ type Reader struct {
 	*Client
 	Group   string
 	Filter  wire.SubscriptionData // the zero value matches everything
+	Key     string                // if set, only the messages with this key match
 	Cursors []*Cursor
 	Limit   int64 // the number of messages after which to stop, or 0
 	Handled int64
@@ -71,6 +72,18 @@ type Reader struct {
 	batchMax int32
 	// Handle is called for each message. If it fails, the cursor stays before the message.
 	Handle func(*Cursor, *Record) error
+}
+
+// EndAt makes Read stop before a position in each queue, unless that position was never set.
+func (r *Reader) EndAt(ctx context.Context, to Position) error {
+	if to.text == "" {
+		return nil
+	}
+	_, err := Each(r.Cursors, func(c *Cursor) (_ struct{}, err error) {
+		c.MaxOffset, err = r.Resolve(ctx, to, c.Queue)
+		return struct{}{}, err
+	})
+	return err
 }
 
 // Full reports whether the reader has reached its Limit.
@@ -128,7 +141,8 @@ func (r *Reader) pull(ctx context.Context, c *Cursor, offset int64, hold time.Du
 	}
 	// Drop fillers. Also compare the tags here, because the broker compares only their hashes.
 	b.records = slices.DeleteFunc(b.records, func(m *Record) bool {
-		return m.IsFiller() || (len(r.Filter.TagsSet) > 0 && !slices.Contains(r.Filter.TagsSet, m.Property(message.PropertyTags)))
+		lacksTag := len(r.Filter.TagsSet) > 0 && !slices.Contains(r.Filter.TagsSet, m.Property(message.PropertyTags))
+		return m.IsFiller() || lacksTag || (r.Key != "" && !message.HasKey(m.Properties, r.Key))
 	})
 	madeNoProgress := b.next == offset && len(b.records) == 0
 	if madeNoProgress && (!b.moved || hold > 0) {

@@ -18,12 +18,12 @@ import (
 var errRawOutput = admin.Usagef("--raw, --json and --template exclude each other")
 
 type consumeOptions struct {
-	from            admin.Position
-	group, tag, sql string
-	queue           int32
-	count           int64
-	follow, raw     bool
-	print           func(*admin.Record) // replaces the table, unless it is nil
+	selection
+	group       string
+	queue       int32
+	count       int64
+	follow, raw bool
+	print       func(*admin.Record) // replaces the table, unless it is nil
 }
 
 func (a *app) consumeCommand() *cobra.Command {
@@ -34,8 +34,8 @@ func (a *app) consumeCommand() *cobra.Command {
 	cmd.Long = "Print the messages of a topic, oldest first, and stop at its end unless --follow is set.\n\n" +
 		"Without --group nothing changes on the broker. With it, reading resumes at the group's offsets\n" +
 		"and commits what has been printed. The command reads all queues itself, so the group must have\n" +
-		"no members online. With --tag or --sql, the group also skips the messages that do not match,\n" +
-		"as it would with such a subscription.\n\n" + positionHelp
+		"no members online. With --key, --tag or --sql, the group also skips the messages that do not\n" +
+		"match, as it would with such a subscription.\n\n" + positionHelp
 	cmd.Example = "  peregrine consume orders --from 15m --tag 'paid || shipped'\n" +
 		"  peregrine consume orders --from end --follow --sql \"region = 'eu'\" --json"
 	flags := cmd.Flags()
@@ -45,12 +45,11 @@ func (a *app) consumeCommand() *cobra.Command {
 		"with --group, it applies only if the group has no offset in any of the queues that are read (default beginning)")
 	flags.Int64VarP(&o.count, "count", "c", 0, "stop after `N` messages")
 	flags.StringVarP(&o.group, "group", "g", "", "consume as the group with this `NAME`")
-	flags.StringVarP(&o.tag, "tag", "t", "", "print only messages with one of these `TAGS`, separated by ||")
-	flags.StringVar(&o.sql, "sql", "", "print only messages that match this SQL92 `EXPRESSION`")
+	o.addFlags(cmd, "print")
 	queueFlag(flags, &o.queue, "read only the queue with this `ID` (default: all queues)")
 	flags.BoolVar(&o.raw, "raw", false, "print only the bodies, one per line; "+
 		"control characters are escaped only if the output is a terminal")
-	cmd.MarkFlagsMutuallyExclusive("tag", "sql")
+	cmd.MarkFlagsMutuallyExclusive("to", "follow")
 	_ = cmd.RegisterFlagCompletionFunc("group", a.complete((*admin.Client).GroupNames))
 	return cmd
 }
@@ -77,12 +76,15 @@ func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) erro
 			return err
 		}
 	}
-	r := &admin.Reader{Client: a.Client, Group: cmp.Or(o.group, admin.ToolsGroup), Filter: filter, Limit: o.count}
+	r := &admin.Reader{Client: a.Client, Group: cmp.Or(o.group, admin.ToolsGroup), Filter: filter, Key: o.key, Limit: o.count}
 	offsets := &committer{Reader: r, app: a, brokers: brokers, saved: map[*admin.Cursor]int64{}, last: time.Now(), off: o.group == ""}
 	if err := offsets.open(ctx, queues, o.from); err != nil {
 		return err
 	}
-	isFiltered := o.tag != "" || o.sql != ""
+	if err := r.EndAt(ctx, o.to); err != nil {
+		return err
+	}
+	isFiltered := o.key != "" || o.tag != "" || o.sql != ""
 	if isFiltered && o.group != "" {
 		a.note(`warning: group %s skips the messages that do not match the filter; "peregrine group seek" moves the group back, `+
 			"and without --group this command changes no offsets", o.group)

@@ -31,7 +31,7 @@ func optional(args []string, i int, fallback string) string {
 // export is one run of "topic export".
 type export struct {
 	*app
-	from    admin.Position
+	selection
 	queueID int32
 }
 
@@ -42,7 +42,9 @@ func (a *app) exportCommand() *cobra.Command {
 	})
 	cmd.Long = "Write the messages that a topic has now to a new FILE or the standard output, as JSON lines for\n" +
 		"\"topic import\". Nothing changes on the broker.\n\n" + positionHelp
+	cmd.Example = "  peregrine topic export orders orders.jsonl --key customer-17 --from 2026-01-31T08:00 --to 2026-01-31T09:00"
 	cmd.Flags().Var(&e.from, "from", "the position in each queue at which the export starts (default beginning)")
+	e.selection.addFlags(cmd, "export")
 	queueFlag(cmd.Flags(), &e.queueID, "export only the queue with this `ID` (default: all queues)")
 	return cmd
 }
@@ -50,6 +52,10 @@ func (a *app) exportCommand() *cobra.Command {
 func (e *export) run(ctx context.Context, topic, path string) error {
 	if path == standardStream && e.template != "" {
 		return admin.Usagef(`--template does not apply to an export; use "peregrine consume"`)
+	}
+	filter, err := admin.NewFilter(topic, e.tag, e.sql)
+	if err != nil {
+		return err
 	}
 	// Refuse to export while a broker name is down. The topic's route would lack that broker's
 	// queues, so the file would lack their messages and still look complete.
@@ -71,8 +77,14 @@ func (e *export) run(ctx context.Context, topic, path string) error {
 			e.note("warning: broker %s has no master, and its slave may lack the newest messages", b.Name)
 		}
 	}
-	r := &admin.Reader{Client: e.Client, Group: admin.ToolsGroup}
+	r := &admin.Reader{Client: e.Client, Group: admin.ToolsGroup, Filter: filter, Key: e.key}
 	r.Cursors, err = e.openCursors(ctx, topic, header.Compacted)
+	if err == nil {
+		err = r.EndAt(ctx, e.to)
+	}
+	if err == nil && e.sql != "" {
+		err = e.CheckSQL(ctx, brokers, &filter)
+	}
 	if err != nil {
 		return err
 	}
