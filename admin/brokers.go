@@ -81,6 +81,18 @@ func (c *Client) Status(ctx context.Context, b Server) (BrokerStatus, error) {
 	return s, err
 }
 
+// TopicBytes returns wire.RuntimeTopicBytes, or nil for Apache RocketMQ and peregrine up to 0.6.0.
+func (c *Client) TopicBytes(ctx context.Context, b Server) (bytes map[string]int64, _ error) {
+	info, err := c.runtimeInfo(ctx, b, &struct {
+		TopicBytes bool `wire:"peregrineTopicBytes"`
+	}{true})
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal([]byte(cmp.Or(info[wire.RuntimeTopicBytes], "null")), &bytes)
+	return bytes, Malformed(b, err)
+}
+
 // ErrNoStallRecord marks the error of Stalls for Apache RocketMQ or an earlier release.
 var ErrNoStallRecord = errors.New("keeps no record of stalls, because it is Apache RocketMQ or an older peregrine")
 

@@ -168,6 +168,11 @@ func (c *scrape) writeBroker() {
 		}
 		return -1
 	})
+	write(c, collect(c, func(add func(int64, string, ...string)) {
+		if usage, err := c.view.DiskUsage(); err == nil {
+			add(usage.Usable, c.node)
+		}
+	}), "peregrine_disk_free_bytes", "free bytes of the log's emptiest partition; absent if unknown", itself)
 	write(c, store, "rocketmq_storage_flush_behind_bytes", "bytes stored but not yet synced",
 		func(s snapshot) int64 { return max(0, int64(s.Wrote-s.Flushed)) })
 	write(c, store, "rocketmq_storage_dispatch_behind_bytes", "bytes stored but not yet visible to consumers",

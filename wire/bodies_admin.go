@@ -269,6 +269,10 @@ type ConsumeQueueData struct {
 // that name. Its value is a JSON list of SlowedClient. Apache RocketMQ has no such key.
 const RuntimeSlowed = "peregrineSlowed"
 
+// RuntimeTopicBytes is a key like RuntimeSlowed. Its value is a JSON object with the estimated
+// bytes of each topic in the local log, or -1 if they are unknown. It lacks topics without a queue.
+const RuntimeTopicBytes = "peregrineTopicBytes"
+
 // RuntimeBusyTimes is a key that comes with RuntimeSlowed. Its value is a JSON list of
 // stagetime.BusyTime. peregrine 0.4.0 has no such key.
 const RuntimeBusyTimes = "peregrineBusyTimes"

@@ -20,6 +20,11 @@ const (
 	// storeTimes caches the store times of messages.
 	storeTimesMax = 1 << 16
 
+	// The mean size of a topic's messages is taken from sizeSampleUnits units in each of about
+	// sizeStretches stretches, and is taken again after sizeAgeMax.
+	sizeStretches, sizeSampleUnits = 16, 256
+	sizeAgeMax                     = time.Minute
+
 	// pauseWindows is for how many diagnosis windows the pause of a member is reported. A pause
 	// shows only when there is a message, and the operator may ask some minutes after that.
 	pauseWindows = 10

@@ -68,6 +68,7 @@ type Options struct {
 type Monitor struct {
 	o     Options
 	times storeTimes
+	sizes topicSizes
 
 	// sampling lets only one call of Sample run at a time. It is locked before times.mu.
 	sampling sync.Mutex

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -18,7 +19,8 @@ import (
 
 func (a *app) topicCommand() *cobra.Command {
 	var all bool
-	list := a.command("list", "List topics", func(ctx context.Context, _ []string) error { return a.listTopics(ctx, all) })
+	list := a.command("list", "List topics, with an estimate of their size on each broker's disk",
+		func(ctx context.Context, _ []string) error { return a.listTopics(ctx, all) })
 	list.Aliases = []string{"ls"}
 	list.Flags().BoolVarP(&all, "all", "a", false, "include system, retry and dead letter topics")
 	var created, updated topicFlags
@@ -48,21 +50,18 @@ type shownTopic struct {
 	WriteQueues int32             `json:"writeQueues"`
 	Perm        string            `json:"perm"`
 	Attributes  map[string]string `json:"attributes,omitempty"`
+	Bytes       *int64            `json:"bytes,omitempty"` // an estimate, only in a list; nil if unknown
 }
 
 func showTopic(b admin.Server, name string, c wire.TopicConfig) shownTopic {
 	return shownTopic{name, b.Name, cmp.Or(c.Attributes[admin.TypeAttribute], "NORMAL"), c.ReadQueueNums, c.WriteQueueNums,
-		admin.PermNames[c.Perm&admin.PermBits>>1], c.Attributes}
+		admin.PermNames[c.Perm&admin.PermBits>>1], c.Attributes, nil}
 }
 
-func (a *app) printTopics(list []shownTopic, asObjects bool) {
-	a.out.Table("TOPIC", "BROKER", "TYPE", "READ-QUEUES", "WRITE-QUEUES", "PERM", "ATTRIBUTES")
-	for _, t := range list {
-		if asObjects {
-			a.out.Object(t)
-		}
-		a.out.Row(nil, t.Topic, t.Broker, t.Type, t.ReadQueues, t.WriteQueues, t.Perm, joinPairs(t.Attributes, admin.TypeAttribute))
-	}
+var topicColumns = []string{"TOPIC", "BROKER", "TYPE", "READ-QUEUES", "WRITE-QUEUES", "PERM", "ATTRIBUTES"}
+
+func (t shownTopic) cells() []any {
+	return []any{t.Topic, t.Broker, t.Type, t.ReadQueues, t.WriteQueues, t.Perm, joinPairs(t.Attributes, admin.TypeAttribute)}
 }
 
 // joinPairs formats all entries of m except one.
@@ -83,8 +82,16 @@ func (a *app) listTopics(ctx context.Context, all bool) error {
 	}
 	lists, err := admin.Each(brokers, func(b admin.Server) (list []shownTopic, err error) {
 		table, err := a.TopicsOn(ctx, b, all)
+		if err != nil {
+			return nil, err
+		}
+		sizes, err := a.TopicBytes(ctx, b)
 		for name, config := range table {
-			list = append(list, showTopic(b, name, config))
+			t := showTopic(b, name, config)
+			if sizes != nil && sizes[name] >= 0 {
+				t.Bytes = new(sizes[name])
+			}
+			list = append(list, t)
 		}
 		return list, err
 	})
@@ -93,7 +100,14 @@ func (a *app) listTopics(ctx context.Context, all bool) error {
 	}
 	list := slices.Concat(lists...)
 	slices.SortStableFunc(list, func(a, b shownTopic) int { return cmp.Compare(a.Topic, b.Topic) })
-	a.printTopics(list, true)
+	a.out.Table(append(topicColumns, "SIZE")...)
+	for _, t := range list {
+		size := ""
+		if t.Bytes != nil {
+			size = humanize.IBytes(uint64(*t.Bytes))
+		}
+		a.out.Row(t, append(t.cells(), size)...)
+	}
 	a.noteIfNone(len(list), "no topics; --all includes the internal ones")
 	return nil
 }
@@ -136,7 +150,10 @@ func (a *app) describeTopic(ctx context.Context, args []string) error {
 	slices.Sort(d.Groups)
 	d.Groups = slices.Compact(d.Groups)
 	a.out.Object(d)
-	a.printTopics(d.Brokers, false)
+	a.out.Table(topicColumns...)
+	for _, t := range d.Brokers {
+		a.out.Row(nil, t.cells()...)
+	}
 	a.out.Table("BROKER", "QUEUE", "MESSAGES", "MIN-OFFSET", "MAX-OFFSET", "LAST-MESSAGE")
 	for _, q := range d.Queues {
 		a.out.Row(nil, q.Broker, q.Queue, q.MaxOffset-q.MinOffset, q.MinOffset, q.MaxOffset, output.Time(q.LastTime))

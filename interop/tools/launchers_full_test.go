@@ -129,7 +129,9 @@ updateBrokerConfig -c DefaultCluster -a true -k deleteWhen -v 03;05`)
 		c.Join("Online", "T")
 		clients = append(clients, c)
 	}
-	if want, got := clients[0].OK("topic list"), clients[1].OK("topic list"); got != want {
+	// Compare all but the size, which Apache RocketMQ does not report.
+	const list = "topic list --template {{.topic}},{{.broker}},{{.type}},{{.readQueues}},{{.writeQueues}},{{.perm}},{{.attributes}}"
+	if want, got := clients[0].OK(list), clients[1].OK(list); got != want {
 		t.Errorf("topics:\n%s\nwant:\n%s", got, want)
 	}
 	p.compare(`

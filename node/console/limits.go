@@ -32,6 +32,8 @@ const (
 	readBytesMax = 16 << 20 // after reading and decompressing this much, a response ends
 	inflatedMax  = 8 << 20  // a body that decompresses to more is shown as stored
 
+	sizesTimeMax = 100 * time.Millisecond // for which one list of topics samples the sizes of messages
+
 	stackBytesMax = 1 << 20 // shown of the stacks of a member
 
 	changeBytesMax = 256 << 10

@@ -20,6 +20,7 @@ type topic struct {
 	Queues      int32  `json:"queues"`
 	Readable    bool   `json:"readable"`
 	Writable    bool   `json:"writable"`
+	Bytes       int64  `json:"bytes"` // in the masters' logs, estimated; -1 if unknown
 	Retained    int64  `json:"retained"`
 	MessagesIn  int64  `json:"messagesIn"`
 	RecentIn    int64  `json:"recentIn"` // in the last 10 to 20 s
@@ -41,6 +42,7 @@ func received(t *topics.Topic) (in stats.Counts) {
 
 var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
 	retained, ends := l.view.Retained(), l.view.Ends()
+	sizes := l.view.TopicBytes(sizesTimeMax)
 	delivered := map[string]int64{}
 	for _, t := range l.view.Traffic() {
 		if l.rights.group(t.Group) {
@@ -60,7 +62,7 @@ var topicsView = view[topic]{"topics", func(l *local) (p part[topic]) {
 		p.Items = append(p.Items, topic{Name: name, Type: config.Attributes["message.type"], Brokers: 1, Queues: queueCount(t),
 			Readable: config.Perm&topics.PermRead != 0, Writable: config.Perm&topics.PermWrite != 0,
 			Retained: retained[name], MessagesIn: int64(in.Count), BytesIn: in.Sum, MessagesOut: delivered[name],
-			RecentIn: l.console.trends.recent(name, ends[name])})
+			Bytes: sizes[name], RecentIn: l.console.trends.recent(name, ends[name])})
 	}
 	return p
 }}
@@ -71,6 +73,11 @@ func (t *topic) add(other topic) {
 	t.Brokers += other.Brokers
 	t.Queues += other.Queues
 	t.Retained += other.Retained
+	if min(t.Bytes, other.Bytes) < 0 {
+		t.Bytes = -1
+	} else {
+		t.Bytes += other.Bytes
+	}
 	t.MessagesIn += other.MessagesIn
 	t.RecentIn += other.RecentIn
 	t.BytesIn += other.BytesIn
@@ -82,6 +89,7 @@ func Topics(r *Request) (any, error) {
 	all := combine(topicsView.gather(r), func(a, b topic) int { return cmp.Compare(a.Name, b.Name) }, (*topic).add)
 	return pageOf(r, all, map[string]func(topic) int64{
 		"retained":   func(t topic) int64 { return t.Retained },
+		"bytes":      func(t topic) int64 { return t.Bytes },
 		"messagesIn": func(t topic) int64 { return t.MessagesIn },
 		"recentIn":   func(t topic) int64 { return t.RecentIn },
 	}), nil

@@ -146,6 +146,7 @@ export function topics({name}) {
     number("Brokers", "brokers"), number("Queues", "queues"), {...perSecond("In/s", "messagesIn"), sort: "recentIn"},
     perSecond("Bytes in/s", "bytesIn", format.bytes),
     perSecond("Out/s", "messagesOut"), number("In since the start", "messagesIn", "messagesIn"), number("Retained", "retained", "retained"),
+    {title: "Estimated size", number: true, sort: "bytes", cell: t => quiet(format.bytes(t.bytes < 0 ? null : t.bytes))},
   ]})];
 }
 

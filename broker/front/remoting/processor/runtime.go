@@ -85,7 +85,7 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 	}
 	s.addDiskInfo(info)
 	s.addCPUTime(r, info)
-	s.addSlowed(r, info)
+	s.addRequested(r, info)
 	s.addFault(info)
 	s.addFullLimits(info)
 	s.addConflicts(info)
@@ -116,15 +116,19 @@ func (s *service) addCPUTime(r *Request, info map[string]string) {
 	}
 }
 
-// addSlowed adds wire.RuntimeSlowed, wire.RuntimeBusyTimes and the release, likewise only on
-// request.
-func (s *service) addSlowed(r *Request, info map[string]string) {
+// addRequested adds wire.RuntimeSlowed, wire.RuntimeBusyTimes, the release and
+// wire.RuntimeTopicBytes, likewise only on request.
+func (s *service) addRequested(r *Request, info map[string]string) {
 	if _, asked := r.Cmd.GetExt(wire.RuntimeSlowed); asked && s.Slowed != nil {
 		text, _ := json.Marshal(s.Slowed()) // strings and numbers cannot fail
 		info[wire.RuntimeSlowed] = string(text)
 		text, _ = json.Marshal(s.BusyTimes())
 		info[wire.RuntimeBusyTimes] = string(text)
 		info["peregrineRelease"] = s.Release
+	}
+	if _, asked := r.Cmd.GetExt(wire.RuntimeTopicBytes); asked {
+		text, _ := json.Marshal(s.Monitor.TopicBytes(time.Second))
+		info[wire.RuntimeTopicBytes] = string(text)
 	}
 }
 
