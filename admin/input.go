@@ -103,9 +103,9 @@ func (p *Position) IsAfter(other Position) bool {
 	return !other.time.IsZero() && p.time.After(other.time)
 }
 
-// parseTime sets millis to the Unix time of a Position that is an age or a time, unless text is
+// ParseTime sets millis to the Unix time of a Position that is an age or a time, unless text is
 // empty.
-func parseTime(text string, millis *int64) error {
+func ParseTime(text string, millis *int64) error {
 	var p Position
 	if p.Set(text) == nil && !p.time.IsZero() {
 		*millis = p.time.UnixMilli()

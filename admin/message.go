@@ -46,7 +46,7 @@ func newQuery(topic, key, indexType string) KeyQuery {
 // a Position, and may be empty.
 func NewKeyQuery(topic, key, from, to string) (KeyQuery, error) {
 	q := newQuery(topic, key, byKey)
-	err := cmp.Or(parseTime(from, &q.BeginTimestamp), parseTime(to, &q.EndTimestamp))
+	err := cmp.Or(ParseTime(from, &q.BeginTimestamp), ParseTime(to, &q.EndTimestamp))
 	if err == nil && q.BeginTimestamp > q.EndTimestamp {
 		err = Usagef("the time range ends before it begins; give the earlier time first")
 	}

@@ -40,3 +40,17 @@ func TestConsoleShowsStallsOnlyWithGetOnTheCluster(t *testing.T) {
 		}
 	}
 }
+
+func TestStallsFailsForWhatIsDown(t *testing.T) {
+	t.Parallel()
+	startWithBrokerDown(t).awaitError("stalls", "the stalls of broker broker-b are unknown")
+
+	s, _, startReplica := startController(t)
+	startReplica()
+	slave := startReplica()
+	s.awaitCommand("stalls", slave.addr+" has had")
+	s.check(slave.node.Stop())
+	s.awaitError("stalls", "the stalls of broker broker-b at "+slave.addr+" are unknown")
+	text, _ := s.command("stalls")
+	testutil.Contains(t, "the output", text, s.addr+" has had", slave.addr+" is down")
+}

@@ -1,8 +1,11 @@
 package commands
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -12,6 +15,7 @@ import (
 	"peregrine/internal/output"
 	"peregrine/internal/plural"
 	"peregrine/internal/stalls"
+	"peregrine/wire"
 )
 
 // stallAdvice says what each cause means, and what to do. It is read-only.
@@ -38,14 +42,74 @@ type brokerStalls struct {
 
 func (a *app) stallsCommand() *cobra.Command {
 	var last uint16
-	cmd := a.command("stalls", "Say when clients had to wait for a broker, why, and what to do",
-		func(ctx context.Context, _ []string) error { return a.listStalls(ctx, int(last)) })
+	var since string
+	var cmd *cobra.Command
+	run := func(ctx context.Context, _ []string) error {
+		var millis int64
+		if err := admin.ParseTime(since, &millis); err != nil {
+			return err
+		}
+		if since != "" && !cmd.Flags().Changed("last") {
+			last = math.MaxUint16
+		}
+		return a.listStalls(ctx, millis, int(last))
+	}
+	cmd = a.command("stalls", "Say when clients had to wait for a broker, why, and what to do", run)
+	cmd.Flags().StringVar(&since, "since", "", "list all stalls from this `TIME` on, and count only those; "+
+		"such as 2h (ago) or 2026-01-31T08:00")
 	cmd.Flags().Uint16Var(&last, "last", 5, "list the latest `N` stalls of each broker, which keeps 1000; --json always has all")
 	return cmd
 }
 
+// knownReplicas returns the replicas of b's broker name that its controllers know, if it has any.
+// The name servers forget a replica that has died.
+func (a *app) knownReplicas(ctx context.Context, b admin.Server) ([]wire.ReplicaIdentity, error) {
+	controllers, err := a.ControllersOf(ctx, b)
+	if controllers == "" {
+		return nil, err
+	}
+	var groups map[string]wire.ReplicasInfo
+	_, leader, err := a.Controllers(ctx, controllers)
+	if err == nil {
+		groups, err = a.SyncStateSets(ctx, leader, b.Name)
+	}
+	if err != nil { // no failure, because the controllers' port may be closed to this machine
+		a.note("warning: the controller of %s cannot be asked, so its dead replicas are not listed: %v", b.Name, err)
+	}
+	return slices.Concat(groups[b.Name].InSyncReplicas, groups[b.Name].NotInSyncReplicas), nil
+}
+
+// listDown prints the replicas and broker names that are not among the listed replicas, and fails
+// if there are any. responding has a replica of each broker name that has given a record.
+func (a *app) listDown(ctx context.Context, listed []admin.Server, responding map[string]admin.Server) error {
+	absent, failed := a.AbsentBrokerNames(ctx)
+	report := func(name string, record brokerStalls) {
+		failed = fmt.Errorf("the stalls of broker %s are unknown", name)
+		a.out.Line("")
+		a.out.Line("broker %s is down", name)
+		a.out.Object(record)
+	}
+	for _, name := range absent {
+		if !slices.ContainsFunc(listed, func(b admin.Server) bool { return b.Name == name }) {
+			report(name, brokerStalls{Broker: name, Error: "down"})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(responding)) {
+		known, err := a.knownReplicas(ctx, responding[name])
+		failed = cmp.Or(failed, err)
+		for _, r := range known {
+			if !slices.ContainsFunc(listed, func(b admin.Server) bool { return b.Addr == r.BrokerAddress }) {
+				report(name+" at "+r.BrokerAddress, brokerStalls{Broker: name, ID: r.BrokerID, Addr: r.BrokerAddress, Error: "down"})
+			}
+		}
+	}
+	return failed
+}
+
 // listStalls prints the records of all replicas, and then fails if a record is missing.
-func (a *app) listStalls(ctx context.Context, last int) (failed error) {
+func (a *app) listStalls(ctx context.Context, since int64, last int) (failed error) {
+	a.SkipDownWarning() // listDown names those brokers
+	responding := map[string]admin.Server{}
 	replicas, err := a.Replicas(ctx)
 	if err != nil {
 		return err
@@ -61,20 +125,32 @@ func (a *app) listStalls(ctx context.Context, last int) (failed error) {
 			record.Error = err.Error()
 			a.out.Line("%v", err)
 		} else {
+			responding[b.Name] = b
+			a.narrow(b, record.Report, since)
 			record.Periods = periodsOf(record.Recent)
 			a.printStalls(b, &record, last)
 		}
 		a.out.Object(record)
 	}
-	return failed
+	return cmp.Or(failed, a.listDown(ctx, replicas, responding))
+}
+
+// narrow applies --since, unless that is 0.
+func (a *app) narrow(b admin.Server, r *stalls.Report, since int64) {
+	if since == 0 {
+		return
+	}
+	if since < r.Since {
+		a.note("warning: %s has no record from before its start at %s", b, output.Time(r.Since))
+	}
+	if len(r.Recent) > 0 && int64(len(r.Recent)) < r.Count() && since < r.Recent[0].At {
+		a.note("warning: %s has kept only its longest stalls from before %s, so the counts are too low", b, output.Time(r.Recent[0].At))
+	}
+	*r = r.From(since)
 }
 
 func (a *app) printStalls(b admin.Server, r *brokerStalls, last int) {
-	var count int64
-	for _, total := range r.Totals {
-		count += total.Count
-	}
-	a.out.Line("%s has had %s of over %v since %s", b, plural.Count(count, "stall"), r.Threshold, output.Time(r.Since))
+	a.out.Line("%s has had %s of over %v since %s", b, plural.Count(r.Count(), "stall"), r.Threshold, output.Time(r.Since))
 	a.out.Table("CAUSE", "COUNT", "EVERY", "LONGEST", "AT", "DETAIL")
 	var causes []stalls.Cause
 	for _, s := range r.Longest { // the longest first

@@ -3,6 +3,7 @@ package commands
 import (
 	"encoding/json"
 	"fmt"
+	"io"
 	"strings"
 	"testing"
 	"time"
@@ -66,6 +67,20 @@ func TestStallsAreExplained(t *testing.T) {
 	}
 	testutil.Equal(t, "the stalls in JSON", len(object.Recent), 8)
 	testutil.Equal(t, "the period in JSON", object.Periods[stalls.Paused], time.Minute)
+}
+
+func TestStallsSinceATime(t *testing.T) {
+	s := serverWithStalls(t, recordOfStalls(""))
+	at := func(ms int64) string { return output.Time(brokerStart + ms) }
+	text, notes := succeed(t, "stalls --since "+at(30_000)+flagsFor(s))
+	testutil.Contains(t, "the output", strings.Join(strings.Fields(text), " "), "has had 7 stalls of over 10ms since "+at(30_000),
+		"paused 6 1m0s 99ms", "LATEST LENGTH CAUSE DETAIL "+at(60_000))
+	testutil.Equal(t, "the warnings", notes, "")
+
+	_, notes = succeed(t, "stalls --since "+at(-1000)+flagsFor(s))
+	testutil.Contains(t, "the warnings", notes, "no record from before its start", "the counts are too low")
+	_, code := execute("stalls --since 42"+flagsFor(s), "", io.Discard)
+	testutil.Equal(t, "the exit code for an offset", code, exit.Usage)
 }
 
 func TestEveryCauseHasAdvice(t *testing.T) {

@@ -65,6 +65,14 @@ type Report struct {
 	Longest []Stall `json:"longest"`
 }
 
+// Count returns the number of stalls of all causes.
+func (r Report) Count() (count int64) {
+	for _, total := range r.Totals {
+		count += total.Count
+	}
+	return count
+}
+
 // From returns the part of the report from a time on, which is like Stall.At. Its lists have all
 // stalls of that time that are still known, and its Totals count only those.
 func (r Report) From(since int64) Report {
