@@ -15,6 +15,8 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
+	pretty "github.com/jedib0t/go-pretty/v6/text"
+
 	"peregrine/internal/terminal"
 )
 
@@ -156,13 +158,13 @@ func (p *Printer) writeRows() {
 			if i == len(p.widths) {
 				p.widths = append(p.widths, 0)
 			}
-			p.widths[i] = max(p.widths[i], min(utf8.RuneCountInString(cell), columnWidthMax))
+			p.widths[i] = max(p.widths[i], min(pretty.StringWidth(cell), columnWidthMax))
 		}
 	}
 	for _, row := range p.rows {
 		for i, cell := range row {
 			if p.w.WriteString(cell); i < len(row)-1 {
-				p.w.WriteString(strings.Repeat(" ", 2+max(p.widths[i]-utf8.RuneCountInString(cell), 0)))
+				p.w.WriteString(strings.Repeat(" ", 2+max(p.widths[i]-pretty.StringWidth(cell), 0)))
 			}
 		}
 		p.w.WriteByte('\n')

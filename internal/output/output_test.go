@@ -24,6 +24,17 @@ func TestTables(t *testing.T) {
 	}
 }
 
+func TestColumnsHaveTheirDisplayWidth(t *testing.T) {
+	var text strings.Builder
+	p := New(&text, false)
+	p.Table("TAG", "N")
+	p.Row(nil, "已付款", 1)
+	p.Row(nil, "ok🙂", 2)
+	if p.Flush(); text.String() != "TAG     N\n已付款  1\nok🙂    2\n" {
+		t.Errorf("%q", text.String())
+	}
+}
+
 func TestLongCellIsTruncated(t *testing.T) {
 	var text strings.Builder
 	p := New(&text, false)
