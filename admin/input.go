@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -62,6 +63,17 @@ func (c *Client) CheckSQL(ctx context.Context, brokers []Server, filter *wire.Su
 	return err
 }
 
+// days matches the days at the start of a duration.
+var days = regexp.MustCompile(`^-?\d{1,5}(\.\d+)?d`)
+
+// ParseDuration is time.ParseDuration with days of 24 hours, as in 1d or 2d12h.
+func ParseDuration(text string) (time.Duration, error) {
+	return time.ParseDuration(days.ReplaceAllStringFunc(text, func(match string) string {
+		count, _ := strconv.ParseFloat(strings.TrimSuffix(match, "d"), 64) // the pattern admits only numbers
+		return fmt.Sprintf("%fh", 24*count)
+	}))
+}
+
 // Position is a place in a queue. It is a pflag.Value.
 type Position struct {
 	text    string
@@ -85,7 +97,7 @@ func (p *Position) Set(text string) (err error) {
 	if err == nil {
 		return nil
 	}
-	if ago, err := time.ParseDuration(text); err == nil {
+	if ago, err := ParseDuration(text); err == nil {
 		p.time = time.Now().Add(-ago.Abs())
 		return nil
 	}

@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 
 	"peregrine/internal/testutil"
@@ -47,4 +48,16 @@ func TestConsumeAndExportSelectTheSameMessages(t *testing.T) {
 		s.awaitError(command+" --sql n>", "code 23")
 	}
 	s.awaitError("consume T --to 1h --follow", "follow")
+}
+
+func TestListsShortenABodyThatIsNotText(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.createGroup("g")
+	id := s.send("T", 0, strings.Repeat("\xff", 5000))
+	s.sendBack("g", id, -1)
+	for _, line := range []string{"dlq list g", "consume T --from 1d"} {
+		s.awaitCommand(line, " "+strings.Repeat(`\xff`, 32)+"… (5000 bytes; see --json)\n")
+	}
+	s.awaitCommand("message id T "+id, strings.Repeat(`\xff`, 5000))
 }

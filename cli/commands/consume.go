@@ -102,7 +102,7 @@ func (a *app) consume(ctx context.Context, topic string, o *consumeOptions) erro
 			o.print(record)
 		case !o.raw:
 			m := a.show(record)
-			a.out.Row(m, output.Time(m.StoreTime), m.Broker, m.Queue, m.Offset, m.Tag, strings.Join(m.Keys, ","), m.text())
+			a.out.Row(m, output.Time(m.StoreTime), m.Broker, m.Queue, m.Offset, m.Tag, strings.Join(m.Keys, ","), m.cell())
 		case escape:
 			a.out.Line("%s", a.show(record).text())
 		default:

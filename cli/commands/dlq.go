@@ -96,7 +96,7 @@ func (a *app) listLetters(ctx context.Context, group string, all bool, count int
 	r := &admin.Reader{Client: a.Client, Group: admin.ToolsGroup, Cursors: cursors, Limit: count,
 		Handle: func(_ *admin.Cursor, letter *admin.Record) error {
 			m, since := a.show(letter), output.Time(int64(letter.DeadSince()))
-			a.out.Row(m, since, m.Broker, m.Offset, m.ID, admin.OriginOf(letter), m.ReconsumeTimes, m.Tag, m.text())
+			a.out.Row(m, since, m.Broker, m.Offset, m.ID, admin.OriginOf(letter), m.ReconsumeTimes, m.Tag, m.cell())
 			return nil
 		}}
 	if err = r.Read(ctx); err == nil && r.Handled == 0 && !a.json {

@@ -38,10 +38,12 @@ func (a *app) groupCommand() *cobra.Command {
 	create := a.command("create GROUP", "Create a group on each broker that lacks it", func(ctx context.Context, args []string) error {
 		return a.setGroup(ctx, args[0], &created, true)
 	})
+	create.Long = create.Short + ".\n\n" + groupAttributesHelp
 	created.addFlags(create.Flags())
 	update := a.command("update GROUP", "Change the given settings of a group", func(ctx context.Context, args []string) error {
 		return a.setGroup(ctx, args[0], &updated, false)
 	})
+	update.Long = update.Short + ".\n\n" + groupAttributesHelp
 	updated.addFlags(update.Flags())
 	update.MarkFlagsOneRequired("retries", "orderly", "paused", "attribute", "topic")
 	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(), a.whyCommand(),

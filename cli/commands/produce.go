@@ -51,7 +51,10 @@ func (a *app) produceCommand() *cobra.Command {
 	}
 	addMessageFlags(flags, &o.ProduceOptions)
 	flags.Int64VarP(&o.count, "count", "c", 1, "send each message `N` times; "+counterMark+" in a BODY argument counts from 1 to N")
-	flags.DurationVar(&o.Delay, "delay", 0, "deliver after this long, such as 90s")
+	flags.Func("delay", "deliver after this `DURATION`, such as 90s or 2d", func(text string) (err error) {
+		o.Delay, err = admin.ParseDuration(text)
+		return err
+	})
 	flags.Int32Var(&o.Level, "delay-level", 0, "deliver after this `LEVEL` of the broker's messageDelayLevel")
 	flags.StringVar(&o.file, "file", "", "send the content of `PATH` as one message; - is the standard input")
 	queueFlag(flags, &o.Queue, "send to the queue with this `ID` (default: one queue for the whole run)")

@@ -1,6 +1,7 @@
 package commands
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -39,6 +40,16 @@ type shownMessage struct {
 
 // text returns the body, whatever its encoding.
 func (m *shownMessage) text() string { return m.Body + string(m.BodyBase64) }
+
+// cell returns the body for a list of messages. It shortens a body that is not text, which would
+// fill the screen with escapes.
+func (m *shownMessage) cell() string {
+	const shownBytes = 32
+	if text := m.text(); len(text) > shownBytes && (m.BodyError != "" || m.BodyBase64 != nil) {
+		return fmt.Sprintf("%s… (%d bytes; see --json)", text[:shownBytes], len(text))
+	}
+	return m.text()
+}
 
 // bodyOf is Record.PlainBody with a warning for the error.
 func (a *app) bodyOf(r *admin.Record, bytesMax int) ([]byte, error) {

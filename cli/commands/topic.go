@@ -28,11 +28,12 @@ func (a *app) topicCommand() *cobra.Command {
 		return a.createTopic(ctx, args[0], &created)
 	})
 	create.Long = "Create a topic on each broker that lacks it. A new topic has 8 queues and the permission rw.\n" +
-		"If another broker has the topic, the settings that you do not give are copied from there."
+		"If another broker has the topic, the settings that you do not give are copied from there.\n\n" + topicAttributesHelp
 	created.addFlags(create.Flags())
 	update := a.command("update TOPIC", "Change the given settings of a topic", func(ctx context.Context, args []string) error {
 		return a.updateTopic(ctx, args[0], &updated)
 	})
+	update.Long = update.Short + ".\n\n" + topicAttributesHelp
 	updated.addFlags(update.Flags())
 	update.MarkFlagsOneRequired("queues", "write-queues", "perm", "type", "attribute")
 	return parent("topic", "List, inspect, create, delete, export and import topics", list, create, a.destructive(update),

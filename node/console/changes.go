@@ -83,7 +83,7 @@ func (r *changeRun) send(ctx context.Context) error {
 	if r.Body == "" {
 		return invalid("the body must not be empty")
 	}
-	delay, err := time.ParseDuration(cmp.Or(r.Delay, "0"))
+	delay, err := admin.ParseDuration(cmp.Or(r.Delay, "0"))
 	if err != nil {
 		return invalid("invalid delay %.40q: expected a duration such as 90s", r.Delay)
 	}
