@@ -57,9 +57,9 @@ func (c *Client) FindPending(ctx context.Context, topic, key string, count int32
 		lists, err := askEach[wire.PendingList](ctx, c, brokers, code, h)
 		isPartial = isPartial || err != nil
 		for i, list := range lists {
-			isPartial = isPartial || list.More || list.Key != key
+			isPartial = isPartial || list.More || !list.ByKey
 			for _, m := range list.Messages {
-				if list.Key == key {
+				if list.ByKey {
 					found = append(found, PendingMessage{brokers[i].Name, m})
 				}
 			}

@@ -69,5 +69,6 @@ func listPending(r *Request, h wire.ListPendingRequestHeader, list pendingLister
 	if err != nil {
 		return r.unreadable(err)
 	}
+	found.ByKey = h.Key != ""
 	return jsonReply(found)
 }
