@@ -115,7 +115,7 @@ func (b *Broker) isSkipped(topic []byte, level message.QueueID, offset message.Q
 
 // journal returns the log, for a reader that must not get ahead of some tables.
 func (b *Broker) journal(tables *statelog.Log) statelog.Journal {
-	return statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost, Tables: tables}
+	return statelog.CommitLog{Store: b.store, Engine: b.engine, Config: b.live.Get, Host: b.storeHost, Tables: tables, Fatal: b.fatal}
 }
 
 // reviewDisk brings the users' shares of the disk up to date.

@@ -44,6 +44,9 @@ func (n *Node) run() (failure Failure, err error) {
 		return ConfigFailure, err
 	}
 	defer n.trustNetworks()()
+	if err := CheckFormat(n.machine.FS, n.cfg); err != nil {
+		return StoreFailure, err
+	}
 	if err := CheckMembership(n.cfg, n.origins); err != nil {
 		return StoreFailure, err
 	}
@@ -82,7 +85,10 @@ func (n *Node) run() (failure Failure, err error) {
 	if err := tiered.Check(n.machine.FS, n.cfg); err != nil {
 		return StoreFailure, err
 	}
-	return n.runBrokers(func() { n.started(web.Addr(), time.Since(began)) })
+	return n.runBrokers(func() {
+		n.recordFormat()
+		n.started(web.Addr(), time.Since(began))
+	})
 }
 
 // runBrokers runs the controller and a broker, until a signal or a fatal error. Whenever a change

@@ -11,6 +11,7 @@ import (
 
 	"peregrine/internal/budget"
 	"peregrine/internal/config"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/commitlog"
@@ -60,6 +61,9 @@ func Open(o Options) (*Store, error) {
 	}
 	if o.IntN == nil {
 		o.IntN = rand.IntN
+	}
+	if err := CheckFormat(o.FS, o.Config); err != nil {
+		return nil, err
 	}
 	c, newSizes, err := fitSizes(o.FS, o.Config)
 	if err != nil {
@@ -115,6 +119,18 @@ func Check(fsys sysio.FS, c *config.Config) error {
 	}
 	_, err := Inspect(fsys, c)
 	return err
+}
+
+// CheckFormat returns a *RefusedError if a newer release has written the store. It only reads.
+func CheckFormat(fsys sysio.FS, c *config.Config) error {
+	if err := dataformat.Check(fsys, c.StorePathRootDir, "the store", dataformat.Store); err != nil {
+		return base.Refuse(c.StorePathRootDir, "%v", err)
+	}
+	// Any other problem with the state file only makes recovery scan the whole log.
+	if _, err := datadir.ReadState(fsys, c.StorePathRootDir); errors.Is(err, dataformat.ErrNewer) {
+		return base.Refuse(c.StorePathRootDir, "%v", err)
+	}
+	return nil
 }
 
 // KnownCorrupt returns the corrupt ranges that the state file lists, in log order. Once the queues

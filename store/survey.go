@@ -81,6 +81,9 @@ func (s Survey) BytesHeldBy(topic string, id message.QueueID, offset message.Que
 // Inspect describes a store directory, or returns the *RefusedError that Open would. It is
 // read-only and ignores the lock.
 func Inspect(fsys sysio.FS, c *config.Config) (Survey, error) {
+	if err := CheckFormat(fsys, c); err != nil {
+		return Survey{}, err
+	}
 	c, err := WithFileSizes(fsys, c)
 	if err != nil {
 		return Survey{}, err

@@ -74,7 +74,7 @@ type entry struct {
 	isReplayed bool // it was read from the POP log, and not from a snapshot; not stored
 }
 
-// formatVersion starts each record and the snapshot.
+// formatVersion is the first byte of a record.
 const formatVersion = 1
 
 var errFormat = errors.New("malformed POP state")

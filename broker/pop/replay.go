@@ -3,11 +3,13 @@ package pop
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"peregrine/broker/state/statelog"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -87,6 +89,9 @@ func (p *replay) Apply(_ context.Context, r *statelog.Record) error {
 	isRepeated := r.Invalid == nil && r.View.QueueOffset < p.next
 	if p.hasGap.Load() || isRepeated {
 		return nil
+	}
+	if r.Invalid == nil && len(r.Body) > 0 && r.Body[0] != formatVersion {
+		return dataformat.Unknown(fmt.Sprint("the POP record at log offset ", r.Start), int(r.Body[0]), formatVersion)
 	}
 	if p.next == 0 && len(p.positions) == 0 {
 		// This is the first record of the POP log, and the snapshot has no subscription. Nothing

@@ -8,11 +8,13 @@ import (
 	"io/fs"
 	"log/slog"
 	"maps"
+	"path/filepath"
 	"slices"
 	"sync"
 
 	"peregrine/broker/migrate/apachepop"
 	"peregrine/broker/state/statelog"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 )
@@ -44,9 +46,17 @@ type snapshotFile struct {
 	recovered bool // the state in memory is complete, and may replace the file
 }
 
-// errNewerSnapshot stops the start. Taking the file for corrupt would lose what a newer release can
-// still read.
-var errNewerSnapshot = errors.New("a newer release of peregrine has written this file; start that release")
+// CheckFormat fails if a newer release has written the snapshot in dir. Taking that file for
+// corrupt would lose what the newer release can still read.
+func CheckFormat(fsys sysio.FS, dir string) error {
+	path := filepath.Join(dir, snapshotName)
+	// Any other problem with the file is reported when the broker loads it.
+	data, _ := sysio.ReadFile(fsys, path)
+	if _, err := parseSnapshot(data); errors.Is(err, dataformat.ErrNewer) {
+		return fmt.Errorf("%s: %w", path, err)
+	}
+	return nil
+}
 
 // read returns the snapshot. A missing or corrupt one is empty, and no reason not to start: the
 // state is rebuilt from the POP log, or else Recover reports what is lost. It requires mu.
@@ -61,7 +71,7 @@ func (file *snapshotFile) read(logger *slog.Logger) (*snapshot, error) {
 	file.exists = true
 
 	f, err := parseSnapshot(data)
-	if errors.Is(err, errNewerSnapshot) {
+	if errors.Is(err, dataformat.ErrNewer) {
 		return nil, fmt.Errorf("%s: %w", file.path, err)
 	}
 	if err != nil {
@@ -148,7 +158,7 @@ func parseSnapshot(data []byte) (*snapshot, error) {
 	r := reader{rest: data[:end]}
 	version := r.byte()
 	if version > snapshotVersion {
-		return nil, errNewerSnapshot
+		return nil, dataformat.Unknown("the file", int(version), snapshotVersion)
 	}
 	r.require(version == snapshotVersion)
 	f := &snapshot{trust: trust(r.byte()), position: message.QueueOffset(r.number()), imported: apachepop.Marks{}}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"testing"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 )
@@ -16,7 +17,7 @@ func TestOnlyAnIntactSnapshotOfANewerReleaseStopsTheStart(t *testing.T) {
 	corrupt[0]++
 	content := corrupt[: len(corrupt)-crc32.Size : len(corrupt)-crc32.Size]
 	newer := binary.BigEndian.AppendUint32(content, crc32.ChecksumIEEE(content))
-	for data, want := range map[string]error{string(corrupt): nil, string(newer): errNewerSnapshot} {
+	for data, want := range map[string]error{string(corrupt): nil, string(newer): dataformat.ErrNewer} {
 		file := &snapshotFile{fs: faultfs.New(), path: "/" + snapshotName}
 		if err := sysio.AtomicWriteFile(file.fs, file.path, []byte(data), false); err != nil {
 			t.Fatal(err)

@@ -102,6 +102,11 @@ func (d *doctor) examine(args []string) {
 		return
 	}
 	d.cfg.Resolve(config.ThisMachine())
+	if err := node.CheckFormat(d.fs, d.cfg); err != nil {
+		// The other checks would misread the store.
+		d.add("store", fail, err.Error(), "follow the advice in the message; the broker refuses the directory until then")
+		return
+	}
 	fileBytes := d.checkStore()
 	if err := node.CheckMembership(d.cfg, d.report.Origins); err != nil {
 		d.add("cluster", fail, err.Error(), "correct the configuration, or the broker will not start")

@@ -23,7 +23,7 @@ type tree struct {
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
 	"internal/allowlist internal/buffer internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
-	"internal/nested internal/stalls internal/terminal internal/textfile internal/tlsconfig internal/weakmap "
+	"internal/dataformat internal/nested internal/stalls internal/terminal internal/textfile internal/tlsconfig internal/weakmap "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -34,6 +34,7 @@ var trees = map[string]tree{
 	"internal/buffer":     {},
 	"internal/catalog":    {},
 	"internal/config":     {imports: "internal/textfile"},
+	"internal/dataformat": {imports: "internal/sysio"},
 	"internal/diagnosis":  {imports: "internal/plural"},
 	"internal/exit":       {},
 	"internal/linked":     {},
@@ -72,7 +73,7 @@ var trees = map[string]tree{
 	},
 	"node/controller": {
 		imports: "internal/allowlist internal/catalog internal/config internal/loop internal/nested internal/sysio " +
-			"internal/tlsconfig wire wire/client",
+			"internal/dataformat internal/tlsconfig wire wire/client",
 	},
 	"admin": {
 		imports: "internal/catalog internal/config internal/diagnosis internal/loop internal/message internal/plural internal/stalls " +

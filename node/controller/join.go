@@ -15,6 +15,7 @@ import (
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 	"go.etcd.io/bbolt"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/loop"
 	"peregrine/internal/sysio"
 )
@@ -85,10 +86,10 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 				"set controllerStorePath to another directory, and see docs/reference/replication.md", foreign, kind)
 		}
 	}
-	if err := CheckOwnID(c.options.Config); err != nil {
+	var disk sysio.OS
+	if err := cmp.Or(dataformat.Check(disk, root, root, dataformat.Controller), CheckOwnID(c.options.Config)); err != nil {
 		return false, err
 	}
-	var disk sysio.OS
 	if err := os.MkdirAll(c.dir, sysio.DirMode); err != nil {
 		return false, err
 	}
@@ -100,6 +101,8 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	// A failure is harmless, since a directory without a version has version 1.
+	_ = dataformat.Record(disk, root, dataformat.Controller)
 	_, err = os.Stat(c.logPath())
 	return err == nil, sysio.IgnoreMissing(err)
 }

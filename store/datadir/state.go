@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
@@ -68,7 +69,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-var errStateFile = errors.New("the file peregrine.state, which shortens the recovery at a start, is corrupt or of an unknown version")
+var errStateFile = errors.New("the file peregrine.state, which shortens the recovery at a start, is corrupt")
 
 // Encode returns the content of the state file.
 func (st *State) Encode() []byte {
@@ -154,12 +155,13 @@ func decodeState(b []byte) (*State, error) {
 	if len(b) < 16 {
 		return nil, errStateFile
 	}
-	magic := binary.BigEndian.Uint64(b)
-	if magic != stateMagic {
-		return nil, errStateFile
-	}
 	body := b[:len(b)-8]
 	if binary.BigEndian.Uint64(b[len(body):]) != uint64(crc32.Checksum(body, castagnoli)) {
+		return nil, errStateFile
+	}
+	if magic := binary.BigEndian.Uint64(b); magic > stateMagic && magic>>16 == stateMagic>>16 {
+		return nil, dataformat.Unknown("the file", int(uint16(magic)), stateMagic&0xffff)
+	} else if magic != stateMagic {
 		return nil, errStateFile
 	}
 	r := &stateReader{b: body[8:]}

@@ -84,6 +84,20 @@ func (b *Broker) Restart(disk sysio.FS, settings ...string) {
 
 func (b *Broker) open(disk sysio.FS) {
 	b.T.Helper()
+	if err := b.tryOpen(disk); err != nil {
+		b.T.Fatal(err)
+	}
+}
+
+// TryStart is Start for a broker whose recovery is expected to fail. It returns that error.
+func TryStart(t testing.TB, options ...Option) error {
+	s := setup{dir: "/data"}
+	Combine(options...)(&s)
+	return (&Broker{T: t, Options: s.options, setup: s}).tryOpen(s.disk)
+}
+
+func (b *Broker) tryOpen(disk sysio.FS) error {
+	b.T.Helper()
 	b.Disk = disk
 	b.Config = b.loadSettings()
 	b.Began = time.Now()
@@ -91,7 +105,9 @@ func (b *Broker) open(disk sysio.FS) {
 	b.Log = &testutil.Log{}
 	warnings := slog.NewTextHandler(io.MultiWriter(testLog{b.T}, b.Log), &slog.HandlerOptions{Level: slog.LevelWarn})
 	b.Logger = cmp.Or(b.Options.Logger, slog.New(warnings))
-	b.recoverStore()
+	if err := b.recoverStore(); err != nil {
+		return err
+	}
 	if b.Controller != nil {
 		b.Join(b.Controller.replication(b.T))
 	}
@@ -99,6 +115,7 @@ func (b *Broker) open(disk sysio.FS) {
 	if !b.setup.closedPorts {
 		b.OpenPorts()
 	}
+	return nil
 }
 
 func (b *Broker) loadSettings() *config.Config {
@@ -119,7 +136,7 @@ func (b *Broker) loadSettings() *config.Config {
 	return cfg
 }
 
-func (b *Broker) recoverStore() {
+func (b *Broker) recoverStore() error {
 	b.T.Helper()
 	st, err := store.Open(store.Options{FS: b.Disk, Config: b.Config, Logger: b.Logger, KV: pebbledb.Open, Now: clockOf(b.Disk)})
 	if err != nil {
@@ -142,9 +159,11 @@ func (b *Broker) recoverStore() {
 	if err != nil {
 		b.T.Fatal(err)
 	}
-	if err := b.Recover(st.Recovery()); err != nil {
-		b.T.Fatal(err)
+	if err = b.Recover(st.Recovery()); err != nil {
+		b.AbortRecovery()
+		_ = st.Close(false)
 	}
+	return err
 }
 
 // OpenPorts completes a start WithClosedPorts.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/broker/state/statefile"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -167,6 +168,9 @@ func (t *tableSet) Apply(_ context.Context, r *Record) error {
 	l := (*Log)(t)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if r.Invalid == nil && len(r.Body) > 0 && r.Body[0] != recordVersion {
+		return dataformat.Unknown(fmt.Sprint("the state record at log offset ", r.Start), int(r.Body[0]), recordVersion)
+	}
 	entries, err := r.entries()
 	if err != nil {
 		l.discard(r.Start, err)

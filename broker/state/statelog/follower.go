@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -179,7 +180,12 @@ func (f *Follower) Follow() {
 		retry := loop.Backoff{Min: retryMin, Max: retryMax}
 		for !f.Leads() && ctx.Err() == nil {
 			isActive, err := f.round(ctx)
-			if err != nil {
+			if errors.Is(err, dataformat.ErrNewer) {
+				// The master runs a newer release. If this slave went on acknowledging its records,
+				// it could be elected, and would then be unable to serve.
+				f.o.Journal.Abort(err)
+				return
+			} else if err != nil {
 				f.backOff(ctx, &retry, err)
 				continue
 			}

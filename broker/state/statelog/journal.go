@@ -69,6 +69,8 @@ type Journal interface {
 	Final(end message.PhyOffset) error
 	// RetainFrom keeps the log from the offset that first returns. It may call save to move that.
 	RetainFrom(first func() message.PhyOffset, save func())
+	// Abort ends the broker.
+	Abort(error)
 }
 
 // CommitLog is the Journal of a broker.
@@ -78,7 +80,11 @@ type CommitLog struct {
 	Config func() *config.Config
 	Host   message.Host
 	Tables *Log // nil in the Journal of that Log itself
+	Fatal  func(error)
 }
+
+// Abort implements Journal.
+func (c CommitLog) Abort(err error) { c.Fatal(err) }
 
 var topicName = []byte(Topic)
 

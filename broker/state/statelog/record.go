@@ -90,7 +90,7 @@ func encode(entries []Entry, limit int) (body []byte, n int) {
 // decode returns the entries of a body. Their values alias it.
 func decode(body []byte) (entries []Entry, err error) {
 	if len(body) == 0 || body[0] != recordVersion {
-		return nil, fmt.Errorf("%w: unknown version; upgrade this broker", ErrInvalid)
+		return nil, fmt.Errorf("%w: unknown version", ErrInvalid)
 	}
 	for rest := body[1:]; len(rest) > 0; {
 		key, afterKey, keyOK := cutField(rest[1:])

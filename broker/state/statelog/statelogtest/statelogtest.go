@@ -167,5 +167,8 @@ func (j *Journal) Final(end message.PhyOffset) error {
 	return j.confirmErr
 }
 
+// Abort implements statelog.Journal.
+func (j *Journal) Abort(err error) { panic(err) }
+
 // RetainFrom implements statelog.Journal.
 func (j *Journal) RetainFrom(first func() message.PhyOffset, _ func()) { j.firstNeeded = first }
