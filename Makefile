@@ -52,7 +52,7 @@ RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: help build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) test-migration \
   test-outages browser integration race race-quick simulation-binary simulate simulate-fixed simulate-repeats \
-  mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench pgo clean
+  mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench save-release pgo clean
 
 build:
 	$(GO) build $(DEFAULT_GCFLAGS) -pgo=auto -o bin/peregrine .
@@ -311,6 +311,10 @@ else ifneq ($(filter readme production draws,$(NAME)),)
 else
 	$(error unknown benchmark "$(NAME)"; docs/internals/benchmarks.md lists the names)
 endif
+
+# Saves the store that the newest release in CHANGELOG.md writes, for TestStoresOfAllReleasesOpenWhole. It takes three minutes.
+save-release: quick-build
+	$(GO) test -count=1 ./cli -run 'AllReleases/$(RELEASED)' -save.binary $(CURDIR)/bin/peregrine -save.release $(RELEASED)
 
 # Records default.pgo. Run it on an idle machine after changing or moving hot code.
 pgo: build
