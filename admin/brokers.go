@@ -93,21 +93,14 @@ func (c *Client) TopicBytes(ctx context.Context, b Server) (bytes map[string]int
 	return bytes, Malformed(b, err)
 }
 
-// ErrNoStallRecord marks the error of Stalls for Apache RocketMQ or an earlier release.
-var ErrNoStallRecord = errors.New("keeps no record of stalls, because it is Apache RocketMQ or an older peregrine")
+// ErrNoStallRecord marks the error of Stalls for Apache RocketMQ.
+var ErrNoStallRecord = errors.New("keeps no record of stalls, because it is Apache RocketMQ")
 
 // Stalls returns a replica's record of stalls, or nil with an error.
 func (c *Client) Stalls(ctx context.Context, b Server) (record *stalls.Report, _ error) {
 	err := c.Get(ctx, b, wire.RequestGetStalls, nil, &record)
-	isUnknown := IsUnsupported(err)
-	// An older peregrine refuses an unknown request unless the user may change the cluster. A
-	// broker with a record would then refuse its status too, which needs the same permission.
-	if IsDenied(err) {
-		_, statusErr := c.RuntimeInfo(ctx, b)
-		isUnknown = statusErr == nil
-	}
 	switch {
-	case isUnknown:
+	case IsUnsupported(err):
 		return nil, fmt.Errorf("%s %w", b, ErrNoStallRecord)
 	case err != nil:
 		return nil, err

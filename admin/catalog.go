@@ -12,8 +12,8 @@ import (
 // the catalog. It is empty unless those controllers are peregrine's.
 func (c *Client) CatalogStatus(ctx context.Context, b Server) (status catalog.Status, _ error) {
 	err := c.GetOptional(ctx, b, wire.RequestGetCatalogStatus, nil, &status)
-	// Treat a denial like an unsupported code. An older release demands the right to update the
-	// cluster for any request code that it does not know.
+	// A client that may only produce and consume, such as one with a public address, is denied this
+	// request. Its commands must still work.
 	if IsUnsupported(err) || IsDenied(err) {
 		return status, nil
 	}

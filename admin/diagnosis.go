@@ -54,7 +54,7 @@ func (c *Client) Diagnose(ctx context.Context, group string) (diagnosis.Report, 
 	return report, nil
 }
 
-// ErrNoDiagnosis marks the error of Diagnose for Apache RocketMQ or an earlier release.
+// ErrNoDiagnosis marks the error of Diagnose for Apache RocketMQ.
 var ErrNoDiagnosis = errors.New("cannot diagnose groups")
 
 func (c *Client) diagnoseOn(ctx context.Context, b Server, group string) (report diagnosis.Report, _ error) {

@@ -89,7 +89,7 @@ func (c *Client) RejectedMasters(ctx context.Context, nameServer Server) (addrs 
 	var h wire.DepartedHeader
 	response, err := c.Call(ctx, nameServer, wire.RequestGetBrokerClusterInfo, wire.DepartedHeader{Departed: "?"}, nil)
 	if err == nil && wire.DecodeHeader(response, &h) == nil {
-		_ = json.Unmarshal([]byte(h.RejectedMasters), &addrs) // Apache RocketMQ and version 0.2.0 have none
+		_ = json.Unmarshal([]byte(h.RejectedMasters), &addrs) // Apache RocketMQ has none
 	}
 	return addrs, err
 }

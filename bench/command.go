@@ -79,21 +79,13 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 			addWorkload(sweep, sweepCommand(m.name, &m))
 		}
 	}
-	cmd.AddCommand(sweep, compare, planCommand(), grpcCommand(), neighboursCommand())
+	cmd.AddCommand(sweep, compare, planCommand(), neighboursCommand())
 	return cmd
 }
 
 func addWorkload(parent, workload *cobra.Command) {
 	workload.Short = fmt.Sprintf("Use the workload of `bench %s`", workload.Name())
 	parent.AddCommand(workload)
-}
-
-// grpcCommand only names the commands that have replaced it.
-func grpcCommand() *cobra.Command {
-	return &cobra.Command{Use: "grpc", Hidden: true, DisableFlagParsing: true, RunE: func(cmd *cobra.Command, _ []string) error {
-		return commandError(cmd, usageErrorf(`this command is replaced by "peregrine bench e2e --protocol grpc", or by send or catchup `+
-			"with that flag; --addr is now the broker's Remoting port, and --grpc its gRPC port"))
-	}}
 }
 
 // withRun completes cmd as a command that takes only flags and calls run. The first signal cancels

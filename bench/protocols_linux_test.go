@@ -230,7 +230,6 @@ func TestRejectedGRPCSendsAreNamed(t *testing.T) {
 func TestImpossibleWorkloadsAreRefusedBeforeAnyLoad(t *testing.T) {
 	t.Parallel()
 	for line, want := range map[string]string{
-		"grpc --addr :8081":                        "e2e --protocol grpc",
 		"e2e --protocol mqtt":                      "expected pull, pop or grpc",
 		"e2e --filter TagB":                        "no message would match",
 		"e2e --filter amount>100":                  "no message would match",

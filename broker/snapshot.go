@@ -136,7 +136,7 @@ func (r *role) askMaster(ctx context.Context, m *upstream.Master) (upstream.Info
 	st.SetOwedOnMaster(info.OwedFrom)
 	switch {
 	case err != nil || took > clockRoundTripMax:
-	case info.Time == 0: // Apache RocketMQ, or peregrine 0.1.0
+	case info.Time == 0: // Apache RocketMQ
 		st.LearnClocks("", 0, info.End, asked)
 	default:
 		// The master has read its clock at some moment during the request, so compare with this

@@ -49,8 +49,8 @@ func TestLogTruncatedBeforeTombstone(t *testing.T) {
 				// Simulate the other broker with tombstones that hide none of its appends.
 				cut := cutBelow(t, fsys, set, mark-message.PhyOffset(c.cutBytes))
 				rewrite := func(text string) {
-					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.TombstonesName), []byte(text),
-						false); err != nil {
+					if err := sysio.AtomicWriteFile(fsys, filepath.Join(set.Root, datadir.TombstonesName),
+						[]byte(datadir.TombstonesChecksum([]byte(text))+"\n"+text), false); err != nil {
 						t.Fatal(err)
 					}
 					if err := fsys.Remove(filepath.Join(set.Root, datadir.StateName)); err != nil {

@@ -274,7 +274,7 @@ const RuntimeSlowed = "peregrineSlowed"
 const RuntimeTopicBytes = "peregrineTopicBytes"
 
 // RuntimeBusyTimes is a key that comes with RuntimeSlowed. Its value is a JSON list of
-// stagetime.BusyTime. peregrine 0.4.0 has no such key.
+// stagetime.BusyTime.
 const RuntimeBusyTimes = "peregrineBusyTimes"
 
 // SlowedClient is a user, or else an address, whose connections have been left unread.

@@ -18,7 +18,7 @@ import (
 //
 // That is too early by the travel time of the rejection, and never too late. A node that forwards
 // the change has no part in this. If the master is another one by then, it refuses and names its
-// own clock. Apache RocketMQ and peregrine 0.1.0 ignore the field, and make the change in step 1.
+// own clock. Apache RocketMQ ignores the field, and makes the change in step 1.
 const (
 	DeadlineField   = "deadline"
 	DeadlineUnknown = "?"

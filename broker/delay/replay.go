@@ -69,10 +69,6 @@ func (p *replay) passSkipped(l *level) {
 // Apply waits for the tier, because going on without a message would have it delivered again.
 func (p *replay) Apply(ctx context.Context, r *statelog.Record) error {
 	v := r.View
-	if string(v.Topic) == statelog.Topic {
-		p.applyProgress(r)
-		return nil
-	}
 
 	// A copy keeps REAL_TOPIC and DELAY, which tell it from other records and name its level. Its
 	// source has them too, but is in the schedule topic.
@@ -188,7 +184,7 @@ func isCopy(source *message.Record, v *message.View) bool {
 		return v.PreparedTransactionOffset == source.PreparedTransactionOffset
 	}
 
-	// The copies of Apache RocketMQ and of release 0.1.0 name no source. A wrong match would lose a
+	// A copy may name no source, as the copies of Apache RocketMQ do. A wrong match would lose a
 	// message, so this compares more than UNIQ_KEY. The queue may differ, but REAL_QID is a
 	// property.
 	sameOrigin := source.BornTimestamp == v.BornTimestamp && source.BornHost == v.BornHost && source.ReconsumeTimes == v.ReconsumeTimes

@@ -1,7 +1,6 @@
 package delay
 
 import (
-	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,32 +21,21 @@ func (b *fixture) copyOf(m store.Message, named message.PhyOffset) store.Message
 	return batch[0]
 }
 
-// logProgress appends a state record with one short entry, as release 0.1.0 encodes it.
-func (b *fixture) logProgress(value string) {
-	body := append([]byte{1, byte(statelog.Delays), 0, byte(len(value))}, value...)
-	b.append([]store.Message{{Record: message.Record{Topic: []byte(statelog.Topic), Body: body, BodyCRC: message.BodyCRC(body),
-		BornHost: message.Host{IPLen: 4}, StoreHost: message.Host{IPLen: 4}}}})
-}
-
 func TestSlaveCountsTheCopiesInItsLog(t *testing.T) {
 	for name, c := range map[string]struct {
 		master  func(b *fixture, sent []store.Message)
 		pending int64
 		want    string
 	}{
-		"a named copy":                 {func(b *fixture, sent []store.Message) { b.copyOf(sent[0], sent[0].PhyOffset) }, 2, "[a b c]"},
-		"a copy of an earlier release": {func(b *fixture, sent []store.Message) { b.copyOf(sent[0], 0) }, 2, "[a b c]"},
-		"the master skips a message":   {func(b *fixture, sent []store.Message) { b.copyOf(sent[1], sent[1].PhyOffset) }, 1, "[b c]"},
+		"a named copy":                {func(b *fixture, sent []store.Message) { b.copyOf(sent[0], sent[0].PhyOffset) }, 2, "[a b c]"},
+		"a copy that names no source": {func(b *fixture, sent []store.Message) { b.copyOf(sent[0], 0) }, 2, "[a b c]"},
+		"the master skips a message":  {func(b *fixture, sent []store.Message) { b.copyOf(sent[1], sent[1].PhyOffset) }, 1, "[b c]"},
 		"a record names something else": {func(b *fixture, sent []store.Message) { b.copyOf(sent[1], sent[1].PhyOffset+1) }, 3,
 			"[b a b c]"},
 		"Apache RocketMQ skips a message": {func(b *fixture, sent []store.Message) {
 			copied := b.copyOf(sent[1], 0)
 			time.Sleep(2 * time.Second)
 			must(b.t, b.service.Mirror([]byte(`{"offsetTable":{1:1}}`), copied.PhyOffset))
-		}, 1, "[b c]"},
-		"an earlier release skips a message": {func(b *fixture, sent []store.Message) {
-			copied := b.copyOf(sent[1], 0)
-			b.logProgress(fmt.Sprintf(`{"offsetTable":{1:1},"peregrineLogPosition":%d}`, copied.PhyOffset))
 		}, 1, "[b c]"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -23,14 +23,10 @@ const (
 	opAttempt               // set the attempt id of the queue's ordered batch
 	opDrop                  // forget the subscription
 	// opConfirm says that a client is known to have received the delivery of offset; see
-	// receipts.go. It is stored as an opSkip with the Recipient in place of the pop time. Release
-	// 0.1.0, which does not know opConfirm, can then still read the record, and the entry has no
-	// effect there.
+	// receipts.go. It is stored as an opSkip with the Recipient in place of the pop time.
 	opConfirm
 	// opCopy says where the message of a delivery was copied when its log file expired; see
-	// copies.go. It is stored as an opSkip with delivery.copyEnd in place of the due time. Release
-	// 0.1.0, which does not know opCopy, can then still read the record, and the entry has no
-	// effect there.
+	// copies.go. It is stored as an opSkip with delivery.copyEnd in place of the due time.
 	opCopy
 )
 

@@ -195,7 +195,6 @@ func (s *Service) logEnd() message.QueueOffset {
 func (sub *subscription) image(yield func(entry) bool) {
 	for q := range sub.eachQueue {
 		// Start at the first unacknowledged message, and let each delivery move the position on.
-		// Release 0.1.0 applies even a part of an image, and then pops the rest again.
 		if !yield(q.entry(opSeek, q.first())) {
 			return
 		}

@@ -191,7 +191,7 @@ func (a *app) unsetSettings(ctx context.Context, args []string) error {
 	return a.changeSettings(ctx, keys, nil, "take "+h.Keys+" from broker.conf", func(b admin.Server) (*wire.Command, error) {
 		response, err := a.Call(ctx, b, wire.RequestUpdateBrokerConfig, h, nil)
 		if err == nil && len(response.Remark) == 0 {
-			return nil, fmt.Errorf("%s cannot unset a key, because it is Apache RocketMQ or an older version", b)
+			return nil, fmt.Errorf("%s cannot unset a key, because it is Apache RocketMQ", b)
 		}
 		return response, err
 	})

@@ -196,7 +196,7 @@ func (h *health) judgeSummary(ctx context.Context, group string, report diagnosi
 	// the group may run only now and then.
 	expectsMembers := !report.Settling && !h.limitsLag
 	hasTopic := slices.ContainsFunc(report.Traffic, func(t diagnosis.Traffic) bool {
-		// The report lacks the topics that are only on Apache RocketMQ or on an earlier release.
+		// The report lacks the topics that are only on Apache RocketMQ.
 		_, err := h.Route(ctx, t.Topic)
 		return !t.Missing || !admin.IsMissing(err)
 	})

@@ -104,12 +104,11 @@ func TestAMissingRecordIsNotTheAbsenceOfStalls(t *testing.T) {
 		stalls, status wire.Reply
 		want           string
 	}{
-		"Apache":                    {wire.NotSupported(wire.RequestGetStalls), status, "keeps no record of stalls"},
-		"0.5.0 with access control": {denied, status, "keeps no record of stalls"},
-		"no permission":             {denied, denied, "check --access-key"},
-		"no response":               {wire.Reply{None: true}, status, "no response"},
-		"an empty object":           {status, status, "invalid response"},
-		"null":                      {wire.Reply{Body: []byte("null")}, status, "invalid response"},
+		"Apache":          {wire.NotSupported(wire.RequestGetStalls), status, "keeps no record of stalls"},
+		"no permission":   {denied, denied, "check --access-key"},
+		"no response":     {wire.Reply{None: true}, status, "no response"},
+		"an empty object": {status, status, "invalid response"},
+		"null":            {wire.Reply{Body: []byte("null")}, status, "invalid response"},
 	} {
 		s := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{
 			wire.RequestGetStalls: c.stalls, wire.RequestGetBrokerRuntimeInfo: c.status})

@@ -13,7 +13,6 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
-	"peregrine/store/datadir"
 )
 
 // Positions in the records of a misroutedStore.
@@ -184,30 +183,4 @@ func TestRepairServesARestoredRecord(t *testing.T) {
 			}
 		}
 	}
-}
-
-// Builds before 0.1.0 noted a corrupt header without its CRC. A scan of the record adds it.
-func TestRepairServesARestoredRecordNotedWithoutCRC(t *testing.T) {
-	s := &misroutedStore{t, faultfs.New(), map[string]message.PhyOffset{}}
-	name := s.send("TTTTT")[2]
-	s.setByte(name, topicAt, 'U')
-	s.removeState()
-	s.send("")
-	state, err := datadir.ReadState(s.fsys, repairRoot)
-	if err != nil {
-		t.Fatal(err)
-	}
-	state.Corrupt[0].HeaderCRC = 0
-	if err := datadir.WriteState(s.fsys, repairRoot, state); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := repairOn(t, s.fsys, "--repair", "--yes"); err != nil {
-		t.Fatal(err)
-	}
-
-	s.setByte(name, topicAt, 'T')
-	if code, printed, err := repairOn(t, s.fsys, "--repair", "--fill", "--yes"); code != 0 || err != nil {
-		t.Fatal(code, printed, err)
-	}
-	s.check("a repair")
 }

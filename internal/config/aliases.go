@@ -16,11 +16,7 @@ var aliases = [...]alias{
 	{"tlsKeyPassword", "tls.server.keyPassword", ""},
 	{"tlsTestModeEnable", "tls.test.mode.enable", ""},
 	{"reputMessageServiceThreadNum", "peregrine.reputShards", "not an Apache RocketMQ key, although tuning guides mention it"},
-	{keepLocksKey, "peregrine.releaseLocksOnClose", "replaced by a key with the opposite value"},
 }
-
-// keepLocksKey is the one alias whose value is the opposite of its key's.
-const keepLocksKey = "peregrine.keepLocksOnClose"
 
 // indexFlushKey appears in tuning guides but exists in neither broker.
 const (

@@ -364,9 +364,6 @@ func (l *loader) build() *Config {
 		if warning != "" {
 			l.warn(s, warning)
 		}
-		if s.Key == keepLocksKey {
-			value = value == false
-		}
 		if text := fmt.Sprint(value); k.Only != nil && !slices.Contains(k.Only, text) {
 			choices := strings.Join(k.Only, " or "+k.Name+"=")
 			l.fail(s, fmt.Sprintf("%s; remove the line or set %s=%s", k.Why, k.Name, choices))

@@ -461,19 +461,6 @@ func TestKubernetesServiceLinkIsNotAPort(t *testing.T) {
 	equal(t, "listenPort", c.ListenPort, 10911)
 }
 
-func TestOldKeyForLocksKeepsItsMeaning(t *testing.T) {
-	for file, want := range map[string]bool{
-		"":                                 false,
-		"peregrine.keepLocksOnClose=true":  false,
-		"peregrine.keepLocksOnClose=false": true,
-		"peregrine.releaseLocksOnClose=false\nperegrine.keepLocksOnClose=false": false,
-	} {
-		if c, _ := mustLoad(t, file); c.ReleaseLocksOnClose != want {
-			t.Errorf("%q: released on close: %v", file, c.ReleaseLocksOnClose)
-		}
-	}
-}
-
 func TestTheValueOfAnUnknownKeyIsNotShown(t *testing.T) {
 	for _, setting := range []string{"peregrine.clusterSecrt=hunter2", "tlsKeyPasswrd=hunter2"} {
 		_, report, err := Load([]string{setting}, func(string) string { return "" }, os.ReadFile)

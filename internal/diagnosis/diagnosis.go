@@ -137,7 +137,7 @@ type Report struct {
 	Settling      bool  `json:"settling"`
 	// Unsampled is set if a master has no memory left to follow the group over time.
 	Unsampled bool      `json:"unsampled,omitempty"`
-	Traffic   []Traffic `json:"traffic"` // nil from a broker of 0.2.0
+	Traffic   []Traffic `json:"traffic"`
 	// Doubts are clauses that say why the facts do not show that the group works. They are no
 	// alarm: an idle group has a doubt too. Only Merge completes them.
 	Doubts []string `json:"doubts,omitempty"`
@@ -188,7 +188,6 @@ func (r *Report) conclude(parts []Report) {
 	window := Duration(time.Duration(r.WindowSeconds) * time.Second)
 	r.doubt(r.Settling, "a master has served for less than "+window+", so ask again then")
 	for _, part := range parts {
-		r.doubt(part.Traffic == nil, "a broker of an earlier release does not report what it has delivered")
 		for _, text := range part.Doubts {
 			r.doubt(true, text)
 		}

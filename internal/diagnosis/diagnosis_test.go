@@ -17,8 +17,7 @@ func TestMergeListsAFactOfTheGroupOnce(t *testing.T) {
 	want := Report{Group: "G", Members: 3, Lag: 12, DeadLetters: 2, WindowSeconds: 60, Settling: true,
 		Findings: []Finding{{Cause: HangingMessage, Text: "on b", Broker: "b"}, {Cause: IdleMembers, Text: "idle"}}}
 	want.Traffic = []Traffic{}
-	want.Doubts = []string{"a master has served for less than 1m, so ask again then",
-		"a broker of an earlier release does not report what it has delivered"}
+	want.Doubts = []string{"a master has served for less than 1m, so ask again then"}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("%+v", got)
 	}
@@ -45,7 +44,6 @@ func TestSummaryOfTwoBrokerNames(t *testing.T) {
 		"with an undelivered topic":  {Report{Traffic: []Traffic{{Topic: "U", Filter: "a", Arrived: 9}}}, "none was delivered"},
 		"with a misspelled topic":    {Report{Traffic: []Traffic{{Topic: "U", Missing: true}}}, "topic U, which was not found"},
 		"with a new master":          {Report{Traffic: []Traffic{}, Settling: true}, "ask again"},
-		"of 0.2.0":                   {Report{}, "an earlier release"},
 	} {
 		if got := Merge([]Report{busy, c.other}).Summary(); !strings.Contains(got, c.want) {
 			t.Errorf("a second broker %s: got %q, want %q", name, got, c.want)

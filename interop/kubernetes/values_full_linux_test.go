@@ -74,9 +74,6 @@ func TestValueWithoutAnEffectIsRefused(t *testing.T) {
 		"tls: {existingSecret: t}\nconfig: {tls.server.certPath: /a}":     "remove tls.existingSecret",
 		"networkPolicy: {enabled: false, adminFrom: [{podSelector: {}}]}": "while networkPolicy.enabled is false",
 		"serviceAccount: {existingName: a, annotations: {a: b}}":          "no effect on an existing account",
-
-		// After --reuse-values from the chart 0.2.0, these two values are missing.
-		"podSecurityContext: null\nextraVolumeMounts: null": "--reset-then-reuse-values",
 	} {
 		if out, err := render(t, values); err == nil || !strings.Contains(out, want) {
 			t.Errorf("%s: want a failure with %q, got the error %v and:\n%.400s", values, want, err, out)

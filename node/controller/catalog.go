@@ -43,7 +43,7 @@ func (s *state) applyToCatalog(change *catalog.Change) *wire.Error {
 
 // leaveCatalog takes a broker name out of the members of its cluster's catalog. It is called when
 // the last replica of the broker name has been removed or, with servesOn, when the broker name has
-// elected a master whose release knows no catalog. The caller holds mu.
+// elected a master of Apache RocketMQ. The caller holds mu.
 func (s *state) leaveCatalog(cluster, name string, servesOn bool) {
 	c := s.catalogs[cluster]
 	if c == nil {
@@ -190,30 +190,14 @@ func (c *Controller) changeCatalog(body []byte) wire.Reply {
 	return wire.Reply{}
 }
 
-// checkJoin refuses a change while the cluster is halfway through an upgrade or a migration. A
-// broker name may join only if all its living replicas know the catalog, and a catalog may be
-// created only if all controllers know it.
+// checkJoin keeps a broker name out of the catalog while it is halfway through a migration. It may
+// join only if all its living replicas follow the catalog.
 func (c *Controller) checkJoin(change *catalog.Change) *wire.Error {
-	const notYet = wire.ResponseServiceNotAvailable
-	// A replica whose release knows no catalog would ignore the catalog once it is the master.
+	// A replica of Apache RocketMQ would ignore the catalog once it is the master.
 	for id, beat := range c.liveness.view(change.Broker, c.state.get(change.Broker)).beats {
 		if change.Join && !beat.followsCatalog {
-			return reject(notYet, "replica %d of %s runs a version without the catalog of shared definitions; upgrade it",
-				id, change.Broker)
-		}
-	}
-	if c.state.readCatalog(catalog.Query{Broker: change.Broker}).ID != "" {
-		return nil
-	}
-	// This change would create the catalog. A controller of an older release refuses the Raft
-	// entry, and so stores no later entry either. That could cost the controllers their majority.
-	for _, id := range c.members().ids() {
-		if id == c.self {
-			continue
-		}
-		if _, w, _ := c.greet(id, true, raftTimeout); !w.Catalog {
-			return reject(notYet, "controller %s is down, or runs a version without the catalog of shared definitions; start or upgrade it",
-				id)
+			return reject(wire.ResponseServiceNotAvailable,
+				"replica %d of %s does not follow the catalog of shared definitions; replace it by peregrine", id, change.Broker)
 		}
 	}
 	return nil

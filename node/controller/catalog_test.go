@@ -1,14 +1,11 @@
 package controller
 
 import (
-	"encoding/json"
 	"io"
 	"reflect"
 	"testing"
 
 	"peregrine/internal/catalog"
-	"peregrine/internal/testutil"
-	"peregrine/wire"
 )
 
 func TestTheCatalogIsInASnapshotAndEndsWithItsLastMember(t *testing.T) {
@@ -43,21 +40,4 @@ func TestTheCatalogIsInASnapshotAndEndsWithItsLastMember(t *testing.T) {
 	if page := s.readCatalog(q); page.ID != "" {
 		t.Errorf("without a member: %+v", page)
 	}
-}
-
-func TestTheCatalogBeginsOnlyWhenAllControllersAreKnownToHaveIt(t *testing.T) {
-	k := startCluster(t, 3)
-	k.commit(applyID("a", 1, "h:1"))
-	follower := (k.leader() + 1) % 3
-	k.stop(follower)
-	body, _ := json.Marshal(catalog.Change{Broker: "a", ID: "id", Join: true})
-	join := func() wire.ResponseCode { return k.nodes[k.leader()].changeCatalog(body).Code }
-	if code := join(); code != wire.ResponseServiceNotAvailable {
-		t.Fatalf("with a controller down: code %d", code)
-	}
-	k.start(follower)
-	testutil.Eventually(t, "the catalog", func() bool {
-		join()
-		return k.nodes[k.leader()].state.readCatalog(catalog.Query{Broker: "a"}).ID != ""
-	})
 }

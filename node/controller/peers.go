@@ -47,8 +47,7 @@ type welcome struct {
 	Joined   bool     `json:"joined"` // the responder has a Raft log
 	Leader   bool     `json:"leader"`
 	Position position `json:"position"`
-	Catalog  bool     `json:"catalog,omitempty"` // its release knows opCatalog
-	Origin   origin   `json:"origin,omitzero"`   // with the members at Position
+	Origin   origin   `json:"origin,omitzero"` // with the members at Position
 	Fitness  *fitness `json:"fitness,omitempty"`
 }
 
@@ -120,11 +119,7 @@ func (c *Controller) greetAt(addr string, h hello, timeout time.Duration) (_ net
 		err = fmt.Errorf("%.500s", w.Error)
 	case err == nil && !h.Probe && !w.Joined:
 		err = errors.New("the other controller has not joined the Raft group yet")
-	case err == nil && w.Origin.InitialIDs == nil:
-		// A peer of an earlier release sends no origin. It accepts a hello only if h.IDs are its
-		// own members, so h.IDs are its origin.
-		w.Origin = newOrigin(h.IDs)
-	case err == nil:
+	case err == nil && h.Empty:
 		err = errors.Join(w.Origin.Members.check(), newOrigin(w.Origin.InitialIDs).Members.check())
 	}
 	if err != nil || h.Probe {
@@ -155,7 +150,6 @@ func (c *Controller) servePeer(from *conn, socket net.Conn, in io.Reader) {
 	} else {
 		w = c.welcome(h, r)
 	}
-	w.Catalog = true
 	if writeGreeting(socket, w) != nil || h.Probe || !w.Joined {
 		return
 	}

@@ -111,8 +111,6 @@ type reconfiguration struct {
 	answers []answer // of members, in their order
 }
 
-var errOldRelease = errors.New("the controller runs a release that cannot add or remove controllers; upgrade it first")
-
 // changeMembers serves ADD_CONTROLLER and REMOVE_CONTROLLER.
 func (c *Controller) changeMembers(code wire.RequestCode, h wire.ControllerMemberRequestHeader) wire.Reply {
 	m := member{ID: h.ID, Addr: h.Addr}
@@ -180,7 +178,7 @@ func (r *reconfiguration) inspect(m member) answer {
 		switch {
 		case a.err != nil:
 		case a.Fitness == nil:
-			a.err = errOldRelease
+			a.err = errors.New("the controller has not reported the state of its log and disk")
 		case a.Fitness.DiskFault:
 			a.err = errors.New("the controller's disk is full or faulty")
 		}
@@ -299,8 +297,6 @@ func (r *reconfiguration) checkMajorityWithout(id string) error {
 	var working, unfit []string
 	for _, a := range r.answers {
 		switch {
-		case errors.Is(a.err, errOldRelease):
-			return a.err
 		case a.ID == id || a.Nonvoter:
 		case a.err == nil && r.hasLog(a):
 			working = append(working, a.ID)

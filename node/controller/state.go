@@ -30,7 +30,7 @@ type group struct {
 	SetEpoch    int32   `json:"setEpoch"`
 
 	// Elections is the history of the last electionsMax elections, for operators. No decision
-	// depends on it, so it does no harm that a controller of an older release drops the field.
+	// depends on it.
 	Elections []wire.Election `json:"elections,omitempty"`
 }
 
@@ -75,7 +75,7 @@ type command struct {
 	Cause wire.ElectionCause `json:"cause,omitempty"`
 
 	Catalog *catalog.Change `json:"catalog,omitempty"` // the only argument of opCatalog
-	// LeavesCatalog marks an opElect whose winner runs a release without the catalog. The broker
+	// LeavesCatalog marks an opElect whose winner is Apache RocketMQ, without a catalog. The broker
 	// name then leaves the catalog, because that master will change its tables without telling the
 	// controllers. A later master must not overwrite those changes with the older changes that it
 	// has missed in the catalog.

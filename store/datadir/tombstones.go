@@ -19,7 +19,7 @@ import (
 )
 
 // The tombstone file lists deleted topics whose records are still in the log; without it recovery
-// would dispatch them again. The first line, which older files lack, is the CRC of the rest. Each
+// would dispatch them again. The first line is the CRC of the rest. Each
 // further line is "offset,storeTime topic". The backup has the same content.
 const (
 	TombstonesName       = "peregrine.deleted"
@@ -100,11 +100,9 @@ func (lay *Layout) readTombstones(fsys sysio.FS, set base.Settings) error {
 
 func parseTombstones(data []byte) (map[string]Tombstone, error) {
 	byTopic := map[string]Tombstone{}
-	if sum, rest, summed := bytes.Cut(data, []byte("\n")); bytes.HasPrefix(sum, []byte(checksumPrefix)) {
-		if !summed || string(sum) != TombstonesChecksum(rest) {
-			return nil, fmt.Errorf("the list of deleted topics does not match its checksum %q", sum)
-		}
-		data = rest
+	sum, data, hasLine := bytes.Cut(data, []byte("\n"))
+	if !hasLine || string(sum) != TombstonesChecksum(data) {
+		return nil, fmt.Errorf("the list of deleted topics does not match its checksum %.40q", sum)
 	}
 	for line := range strings.Lines(string(data)) {
 		place, topic, found := strings.Cut(strings.TrimSuffix(line, "\n"), " ")

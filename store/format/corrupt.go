@@ -52,7 +52,7 @@ func CorruptHeaderOf(ranges []CorruptRange, v *message.View) (_ CorruptRange, fo
 	if !known.Kind.InHeader() || known.Phy != v.PhyOffset || known.Bytes != int64(v.Size) || v.IsFiller() {
 		return CorruptRange{}, false
 	}
-	if known.HeaderCRC != 0 && known.HeaderCRC != headerCRC(v) {
+	if known.HeaderCRC != headerCRC(v) {
 		return CorruptRange{}, false
 	}
 	return known, true

@@ -28,10 +28,6 @@ func TestCorruptHeaderAppliesOnlyToItsRecord(t *testing.T) {
 		}
 	}
 
-	ranges[0].HeaderCRC = 0
-	if _, found := CorruptHeaderOf(ranges, &corrupt); !found {
-		t.Error("a range from a state file without header CRCs does not apply")
-	}
 	filler := message.Filler{PhyOffset: corrupt.PhyOffset, Size: int(corrupt.Size)}
 	var filled message.View
 	if err := message.ParseView(filler.Encode(), &filled); err != nil {

@@ -464,9 +464,7 @@ func (r *recovery) skipKnownCorrupt(q *consumequeue.Queue, v *message.View) (ski
 		// the record's true offset, which must stay reserved.
 		return false, nil
 	}
-	// Build the range from v instead of using known, because a state file of an older version lacks
-	// the CRC of the header.
-	return true, r.confirmMisrouted(format.CorruptHeader(v, known.Kind, known.Reason))
+	return true, r.confirmMisrouted(known)
 }
 
 // confirmMisrouted is confirmCorrupt for a record whose real queue is unknown.

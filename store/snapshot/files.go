@@ -67,8 +67,6 @@ func (p Purpose) Accepts(name string) bool {
 		return false
 	}
 	parts := strings.Split(name, "/")
-	// Accept any file in the state directories. A snapshot that an older version has uploaded to
-	// the tier includes the users' file too.
 	if p == ForTier {
 		return (len(parts) > 1 && slices.Contains(stateDirs, parts[0])) || name == datadir.SizesName
 	}

@@ -276,9 +276,6 @@ func TestTierGetsNoPasswords(t *testing.T) {
 	if slices.Contains(got, usersPath) || !slices.Contains(got, "namesrv/kvConfig.json") || slices.Contains(got, "brokerIdentity") {
 		t.Errorf("the tier gets %q", got)
 	}
-	if !ForTier.Accepts(usersPath) {
-		t.Error("the tier of an older version cannot be restored")
-	}
 }
 
 // The fuzzer's frames get valid checksums, or it would never get past the first.

@@ -86,15 +86,9 @@ func (e ending) append(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, flags[:]...), e.receipt)
 }
 
-// ending decodes frameClose. A node of release 0.1.0 sends only the first flag, so the receipt
-// stays 0. That keeps the master from sending frameProbe, which such a node would not answer.
+// ending decodes frameClose, whose payload must have endingBytes.
 func (f *linkFrame) ending() ending {
-	e := ending{undelivered: f.flag()}
-	if len(f.payload) >= endingBytes {
-		e.aborted = f.payload[1] != 0
-		e.receipt = binary.BigEndian.Uint32(f.payload[2:])
-	}
-	return e
+	return ending{undelivered: f.flag(), aborted: f.payload[1] != 0, receipt: binary.BigEndian.Uint32(f.payload[2:])}
 }
 
 // parseFrame decodes a frame of the link's own, and returns false for a Remoting frame. frame does

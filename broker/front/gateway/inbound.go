@@ -208,6 +208,8 @@ func (in *inbound) continueCall(f linkFrame) {
 		s.deliver(f.payload)
 	case f.kind == frameHalfClose:
 		s.halfClose()
+	case f.kind == frameClose && len(f.payload) < endingBytes:
+		in.conn.net.CloseAfterIteration(errLinkFrame)
 	case f.kind == frameClose:
 		s.close(f.ending())
 	}

@@ -10,8 +10,7 @@ import (
 )
 
 // ReadCatalog asks the leading controller for a page of the catalog. The error is
-// errors.ErrUnsupported if the controller is Apache RocketMQ's, or runs a release without the
-// catalog.
+// errors.ErrUnsupported if the controller is Apache RocketMQ's.
 func (m *Manager) ReadCatalog(ctx context.Context, q catalog.Query) (page catalog.Page, err error) {
 	response, err := m.callCatalog(ctx, wire.RequestControllerReadCatalog, q)
 	if err == nil {

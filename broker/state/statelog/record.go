@@ -25,7 +25,7 @@ const (
 	Offsets
 	Locks
 	Delays // the progress of the delay levels
-	Timers // the progress of timer delivery, from a master of release 0.1.0
+	Timers // the progress of timer delivery, which only the log of a store of 0.1.0 has
 	Quotas
 	Usage // what users hold of the limits whose entries name no owner
 	LiteSubscriptions

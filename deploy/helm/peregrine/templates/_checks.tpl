@@ -4,7 +4,6 @@ TLS is enforced, for example, while it is not. values.schema.json checks the nam
 file check the rest.
 */}}
 {{- define "peregrine.check" }}
-{{- include "peregrine.checkAgeOfValues" . }}
 {{- include "peregrine.checkConfig" . }}
 {{- include "peregrine.checkService" . }}
 {{- include "peregrine.checkIdentity" . }}
@@ -12,16 +11,6 @@ file check the rest.
 {{- include "peregrine.checkReadyPods" . }}
 {{- include "peregrine.checkMonitoring" . }}
 {{- include "peregrine.checkPods" . }}
-{{- end }}
-
-{{/*
-With --reuse-values, Helm uses the defaults of the installed chart, which lack the values that were added since. This looks for two of
-them, because a value that the user sets to null is missing too, as with podSecurityContext on OpenShift.
-*/}}
-{{- define "peregrine.checkAgeOfValues" }}
-{{- if not (or (hasKey .Values "podSecurityContext") (hasKey .Values "extraVolumeMounts")) }}
-  {{- fail "these values have the defaults of an older chart; upgrade with -f and your file of values, or with --reset-then-reuse-values, in place of --reuse-values" }}
-{{- end }}
 {{- end }}
 
 {{/*

@@ -11,7 +11,6 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 
 {{/* The broker names as a YAML list, each with the name of its StatefulSet. */}}
 {{- define "peregrine.brokers" -}}
-{{- include "peregrine.checkAgeOfValues" . }}
 - {name: {{ .Values.brokerName | quote }}, set: {{ include "peregrine.name" . }}, further: false}
 {{- range $letter := slice (splitList "" "abcdefghijklmnopqrstuvwxyz") 1 (int .Values.brokerNames) }}
   {{- if eq (print "broker-" $letter) (toString $.Values.brokerName) }}
