@@ -134,12 +134,17 @@ func (p *plan) readFileVersion(configured bool) (*tables, error) {
 	return nil, nil
 }
 
-// quoteNumberKeys turns the {0:6} of older versions into standard JSON.
+// stringOrNumberKey matches strings too, so that no text within a string is taken for a key.
+var stringOrNumberKey = regexp.MustCompile(`"(?:[^"\\]|\\.)*"|-?\d+:`)
+
+// quoteNumberKeys turns the {0:6} of Apache RocketMQ's fastjson into standard JSON.
 func quoteNumberKeys(text []byte) []byte {
-	if json.Valid(text) {
-		return text
-	}
-	return regexp.MustCompile(`([{,]\s*)(-?\d+):`).ReplaceAll(text, []byte(`$1"$2":`))
+	return stringOrNumberKey.ReplaceAllFunc(text, func(match []byte) []byte {
+		if match[0] == '"' {
+			return match
+		}
+		return fmt.Appendf(nil, `"%s":`, match[:len(match)-1])
+	})
 }
 
 // putObject returns a visitor that adds JSON objects to a table.

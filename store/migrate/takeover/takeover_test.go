@@ -68,3 +68,10 @@ func FuzzEntries(f *testing.F) {
 		quoteNumberKeys(value)
 	})
 }
+
+func TestNumberKeysAreQuotedOnlyOutsideStrings(t *testing.T) {
+	const text, want = `{0:6,"a\",1:b":{ -1:"{2:3}"}}`, `{"0":6,"a\",1:b":{ "-1":"{2:3}"}}`
+	if got := string(quoteNumberKeys([]byte(text))); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}
