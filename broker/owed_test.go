@@ -3,6 +3,7 @@ package broker_test
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -310,8 +311,8 @@ func TestFullDiskRejectsSendsAndNamesTheGroup(t *testing.T) {
 			expectLogKept(b)
 
 			info := runtimeInfo(t, b)
-			if want := "group g holds 0.3 MiB of the log, beginning with a message of topic T; the disk is full"; !strings.HasPrefix(
-				info["peregrineHold"], want) {
+			want := regexp.MustCompile(`^group g holds [23]\d\d KiB of the log, beginning with a message of topic T; the disk is full`)
+			if !want.MatchString(info["peregrineHold"]) {
 				t.Errorf("health gets %q, want it to begin with %q", info["peregrineHold"], want)
 			}
 			testutil.Equal(t, "urgency", info["peregrineHoldIsUrgent"], "true")

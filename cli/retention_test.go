@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -73,23 +74,24 @@ func TestOperatorHearsWhoHoldsTheLog(t *testing.T) {
 	s.expect("produce orders --count 4 "+strings.Repeat("x", 30_000), exit.OK, "")
 	s.expect("consume orders --count 1", exit.OK, "")
 
-	const hold = "group billing holds 0.1 MiB of the log, beginning with a message of topic orders; its oldest messages have expired"
+	hold := regexp.MustCompile(`group billing holds 1[12]\d KiB of the log, beginning with a message of topic orders; ` +
+		"its oldest messages have expired")
 	healthNames := func() bool {
 		_, output := s.run("health --max-disk 100")
-		return strings.Contains(output, hold)
+		return hold.MatchString(output)
 	}
 	testutil.Eventually(t, "the warning of health", healthNames)
 	s.expect("health --max-disk 100", exit.OK, "WARN")
 	_, why := s.run("group why billing --json")
-	for path, want := range map[string]string{
+	for path, want := range map[string]*regexp.Regexp{
 		"/api/overview": hold,
-		"/metrics":      `peregrine_retention_held_bytes{group="billing",kind="unconsumed"} 12`,
+		"/metrics":      regexp.MustCompile(`peregrine_retention_held_bytes\{group="billing",kind="unconsumed"\} 12`),
 	} {
-		if body := s.fetch(path); !strings.Contains(body, want) {
+		if body := s.fetch(path); !want.MatchString(body) {
 			t.Errorf("%s lacks %q", path, want)
 		}
 	}
-	if !strings.Contains(why, hold) {
+	if !hold.MatchString(why) {
 		t.Errorf("group why prints no %q:\n%s", hold, why)
 	}
 

@@ -159,8 +159,6 @@ func dledgerDirs(fsys sysio.FS, c *config.Config) ([]string, error) {
 	return dirs, nil
 }
 
-func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
-
 func settingsOf(c *config.Config) (base.Settings, error) {
 	set := base.Settings{
 		Root:           c.StorePathRootDir,
@@ -210,9 +208,9 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 	a.Reject, a.Force = diskLimits(c)
 	hours, err := parseHours(c.DeleteWhen)
 	a.Retention = base.Retention{
-		Interval: millis(c.CleanResourceInterval), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
-		Batch: c.DeleteFileBatchMax, FilePause: millis(c.DeleteCommitLogFilesInterval),
-		QueuePause: millis(c.DeleteConsumeQueueFilesInterval),
+		Interval: message.Millis(c.CleanResourceInterval).Duration(), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
+		Batch: c.DeleteFileBatchMax, FilePause: message.Millis(c.DeleteCommitLogFilesInterval).Duration(),
+		QueuePause: message.Millis(c.DeleteConsumeQueueFilesInterval).Duration(),
 		UsedPct:    c.DiskMaxUsedSpaceRatio,
 		Forced:     c.CleanFileForciblyEnable == "true", ForcedUnlessOwed: c.CleanFileForciblyEnable == "auto",
 		HidesGroups: c.IsolatesTenants(),

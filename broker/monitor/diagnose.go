@@ -430,7 +430,7 @@ func (d *examination) checkPause() {
 			"A member pauses between receives: %s waited %s after an empty receive from %s, while another broker had a message of "+
 				"topic %s. A simple consumer asks for one queue after the other, so a message can be late by one such pause for each "+
 				"queue; call receive again at once, without sleeping.",
-			p.Member, diagnosis.Duration(duration(p.Until-p.From)), d.broker, p.Topic)})
+			p.Member, diagnosis.Duration((p.Until - p.From).Duration()), d.broker, p.Topic)})
 	}
 }
 
@@ -507,7 +507,7 @@ func (d *examination) checkRetries() {
 		`Retries pile up: %d messages failed, or were not acknowledged in time, and wait for another attempt on %s, `+
 			`against %d of them %s ago; look for errors in the consumers' logs and for work that outlasts the invisible time, `+
 			`then bring back any dead letters with "peregrine dlq redrive %s".`,
-		pending, d.broker, first, diagnosis.Duration(duration(span)), shell.Word(d.Name()))})
+		pending, d.broker, first, diagnosis.Duration(span.Duration()), shell.Word(d.Name()))})
 }
 
 func (d *examination) checkSurplus() {

@@ -20,15 +20,13 @@ type unread struct {
 	isFull bool // keep is short because the disk is full, and not because of a setting
 }
 
-func duration(ms message.Millis) time.Duration { return time.Duration(ms) * time.Millisecond }
-
 // logAge returns the age of the oldest record in the log.
 func (m *Monitor) logAge() time.Duration {
 	oldest := m.o.Store.OldestStoreTime()
 	if oldest < 0 {
 		return 0
 	}
-	return duration(m.o.Store.Now() - oldest)
+	return (m.o.Store.Now() - oldest).Duration()
 }
 
 // retention returns for how long a group can read the messages of a topic.
@@ -63,7 +61,7 @@ func (s *sampler) oldestUnread(g *observed, p *Progress, last unread) unread {
 	}
 	var u unread
 	u.keep, u.isFull = s.retention(p)
-	ageMin := max(u.keep-u.keep/expiryMarginDivisor, duration(s.next.window))
+	ageMin := max(u.keep-u.keep/expiryMarginDivisor, s.next.window.Duration())
 	if s.logAge < ageMin && !s.o.Store.HasTier() {
 		return unread{}
 	}
@@ -72,7 +70,7 @@ func (s *sampler) oldestUnread(g *observed, p *Progress, last unread) unread {
 	defer func() { s.agesTook += time.Since(began) }()
 	deadline := began.Add(agesTime - s.agesTook)
 	consider := func(at place, offset message.QueueOffset, stored message.Millis) {
-		if age := duration(s.o.Store.Now() - stored); stored >= 0 && age >= ageMin && age > u.age {
+		if age := (s.o.Store.Now() - stored).Duration(); stored >= 0 && age >= ageMin && age > u.age {
 			u.place = at
 			u.offset = offset
 			u.age = age

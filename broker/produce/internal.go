@@ -82,14 +82,14 @@ func (s *Service) address(m *store.Message) {
 // Await blocks until the records before end may be acknowledged. The errors are those of Durable.
 func (s *Service) Await(end message.PhyOffset) error {
 	set, now := s.settings.Load(), time.Now()
-	return s.gate.Wait(end, now.Add(millis(set.SyncFlushTimeout)), now.Add(millis(set.SlaveTimeout)))
+	return s.gate.Wait(end, now.Add(message.Millis(set.SyncFlushTimeout).Duration()), now.Add(message.Millis(set.SlaveTimeout).Duration()))
 }
 
 // Durable blocks until the log is synced up to end, in either flush mode, and a failover cannot
 // truncate it, so that a state file may refer to it. After flush.ErrFlushTimeout or
 // engine.ErrSlaveTimeout that may still happen. After any other error, treat the records as lost.
 func (s *Service) Durable(end message.PhyOffset) error {
-	deadline := time.Now().Add(millis(s.settings.Load().SyncFlushTimeout))
+	deadline := time.Now().Add(message.Millis(s.settings.Load().SyncFlushTimeout).Duration())
 	if err := s.engine.WaitDurable(end, deadline); err != nil {
 		return err
 	}
@@ -99,7 +99,7 @@ func (s *Service) Durable(end message.PhyOffset) error {
 
 // AwaitFinal blocks until no failover can undo what has been appended so far, or for slaveTimeout.
 func (s *Service) AwaitFinal() *wire.Error {
-	if err := s.gate.WaitFinal(s.store.Wrote(), time.Now().Add(millis(s.settings.Load().SlaveTimeout))); err != nil {
+	if err := s.gate.WaitFinal(s.store.Wrote(), time.Now().Add(message.Millis(s.settings.Load().SlaveTimeout).Duration())); err != nil {
 		return StoreError(err)
 	}
 	return nil

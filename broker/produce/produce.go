@@ -18,7 +18,6 @@ package produce
 import (
 	"strconv"
 	"sync/atomic"
-	"time"
 
 	"peregrine/broker/engine"
 	"peregrine/broker/idempotence"
@@ -139,5 +138,3 @@ func (s *Service) AckTimeout(end message.PhyOffset) (message.Millis, *wire.Error
 	}
 	return message.Millis(s.settings.Load().SyncFlushTimeout), errFlushTimeout
 }
-
-func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }

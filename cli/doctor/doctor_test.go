@@ -219,7 +219,7 @@ func (failingFile) Datasync() error { return syscall.EIO }
 
 func TestDiskVerdicts(t *testing.T) {
 	for want, fsys := range map[string]disk{
-		"91 % used, 19.0 GiB free; a full disk deletes": {usedGiB: 181, freeGiB: 19},
+		"91 % used, 19 GiB free; a full disk deletes": {usedGiB: 181, freeGiB: 19},
 		"a full disk deletes consumed messages early":   {usedGiB: 43, freeGiB: 7},
 		"; sends would be rejected\n":                   {usedGiB: 47, freeGiB: 3},
 		"retention cannot delete the newest":            {usedGiB: 0, freeGiB: 2},

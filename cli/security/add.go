@@ -17,6 +17,7 @@ import (
 
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
+	"peregrine/internal/shell"
 	"peregrine/internal/sysio"
 	"peregrine/internal/textfile"
 )
@@ -354,7 +355,7 @@ func (a *addition) printSteps(w io.Writer) {
 		files = append(files, a.shellPath(file))
 	}
 	if !a.grows() {
-		fmt.Fprintf(w, "2. Start each node with its broker.conf, and run:\n     peregrine cluster add %s\n", shellQuote(a.brokerName))
+		fmt.Fprintf(w, "2. Start each node with its broker.conf, and run:\n     peregrine cluster add %s\n", shell.Quote(a.brokerName))
 		return
 	}
 	fmt.Fprintf(w, "2. Run this, which says what to start and when:\n     . %s\n     peregrine cluster grow %s\n",

@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/shell"
 )
 
 // plan is what the command was asked for.
@@ -137,7 +138,7 @@ func exportNameServers(nodes []node) string {
 	for _, n := range nodes {
 		nameServers = append(nameServers, n.addr(n.namesrv))
 	}
-	return "export NAMESRV_ADDR=" + shellQuote(strings.Join(nameServers, ";")) + "\n"
+	return "export NAMESRV_ADDR=" + shell.Quote(strings.Join(nameServers, ";")) + "\n"
 }
 
 func (p *plan) environment() string {
@@ -147,9 +148,7 @@ func (p *plan) environment() string {
 		"export PEREGRINE_SECRET_KEY_FILE=" + p.shellPath("admin-password") + "\n"
 }
 
-func (p *plan) shellPath(name string) string { return shellQuote(filepath.Join(p.dir, name)) }
-
-func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+func (p *plan) shellPath(name string) string { return shell.Quote(filepath.Join(p.dir, name)) }
 
 // writeFiles never replaces a file, because a cluster may be running with the secrets in it.
 // The directory may have others, such as the broker.conf of the package.

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"peregrine/internal/plural"
 )
 
@@ -249,8 +251,5 @@ func Duration(d time.Duration) string {
 
 // Bytes formats the size of files or of a disk.
 func Bytes(n int64) string {
-	if n < 1<<30 {
-		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-	}
-	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
+	return humanize.IBytes(uint64(n))
 }

@@ -1,5 +1,7 @@
 package message
 
+import "time"
+
 // PhyOffset is a byte position in the CommitLog, counted from the start of the log's very first
 // file.
 type PhyOffset int64
@@ -36,6 +38,9 @@ const FlagSynced = 1
 
 // Millis is a wall-clock time in milliseconds since the epoch.
 type Millis int64
+
+// Duration returns a length of time as a time.Duration.
+func (m Millis) Duration() time.Duration { return time.Duration(m) * time.Millisecond }
 
 // Magic codes of a record (MessageDecoder.MESSAGE_MAGIC_CODE, MESSAGE_MAGIC_CODE_V2,
 // CommitLog.BLANK_MAGIC_CODE).

@@ -10,3 +10,12 @@ func Count[N int | int32 | int64](n N, noun string) string {
 	}
 	return fmt.Sprint(n, " ", noun)
 }
+
+// Phrase returns one if n is 1, and otherwise n and many. It is for a text that needs more than an
+// s, such as "a slot does" and "slots do".
+func Phrase(n int64, one, many string) string {
+	if n == 1 {
+		return one
+	}
+	return fmt.Sprint(n, " ", many)
+}

@@ -14,10 +14,13 @@ func Word(name string) string {
 	}
 	word := name
 	if strings.ContainsFunc(name, isSpecial) {
-		word = "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
+		word = Quote(name)
 	}
 	if strings.HasPrefix(name, "-") {
 		return "-- " + word
 	}
 	return word
 }
+
+// Quote returns a text as one word of a shell.
+func Quote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }

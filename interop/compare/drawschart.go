@@ -6,8 +6,9 @@ import (
 	"os"
 	"strings"
 
+	"peregrine/internal/plural"
+
 	"github.com/dustin/go-humanize"
-	"github.com/dustin/go-humanize/english"
 )
 
 // Layout of the chart of draws, in pixels. It has a row for each draw, and a column for each ratio.
@@ -26,7 +27,7 @@ func (w workload) describe() (consumers, store string) {
 	filter := map[string]string{"tag": ", rare tag", "sql": ", SQL92"}[w.filter]
 	lag := map[string]string{"live": "live", "memory": "behind in memory", "disk": "behind on disk"}[w.lag]
 	disk := map[string]string{"local": "local", "standard": "simulated standard", "fast": "simulated fast"}[w.disk]
-	consumers = fmt.Sprintf("%s%s, %s, %s", protocol, filter, english.Plural(w.groups, "group", ""), lag)
+	consumers = fmt.Sprintf("%s%s, %s, %s", protocol, filter, plural.Count(w.groups, "group"), lag)
 	queues := grouped(float64(w.topics * w.queues))
 	store = fmt.Sprintf("%s, %s queues, %s flush, %s disk", humanize.Bytes(uint64(w.size)), queues, w.flush, disk)
 	return consumers, store

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"syscall"
 	"time"
 
 	"peregrine/internal/message"
@@ -87,7 +86,7 @@ func (w *indexWriter) loadSlots() (err error) {
 		w.slots = w.data[:size]
 		return nil
 	}
-	w.slots, err = syscall.Mmap(-1, 0, size, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_PRIVATE|syscall.MAP_ANON)
+	w.slots, err = sysio.MapMemory(size)
 	page := make([]byte, sysio.PageSize)
 	for at := 0; at < len(w.slots) && w.header.Count > 1 && err == nil; at += len(page) {
 		page = page[:min(len(page), len(w.slots)-at)]
@@ -125,7 +124,7 @@ func (w *indexWriter) unmap() error {
 	if w.hasSlotsInFile {
 		return w.mapping.Unmap()
 	}
-	return errors.Join(w.mapping.Unmap(), syscall.Munmap(w.slots))
+	return errors.Join(w.mapping.Unmap(), sysio.UnmapMemory(w.slots))
 }
 
 // fits reports whether the file can take n more items.

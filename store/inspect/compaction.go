@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
 )
@@ -72,7 +73,8 @@ func (v *verifier) compactionFile(finding *Finding, logPath string, start int64,
 		if last && v.d.Abort {
 			finding.Level = Note
 		}
-		v.found(finding.format("consumers do not get %s; the first: %s", plural(finding.Count, "a message", "messages"), finding.What))
+		v.found(finding.format("consumers do not get %s; the first: %s",
+			plural.Phrase(finding.Count, "a message", "messages"), finding.What))
 	}
 	return err
 }

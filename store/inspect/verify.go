@@ -1,7 +1,6 @@
 package inspect
 
 import (
-	"fmt"
 	"sort"
 	"time"
 
@@ -472,11 +471,4 @@ func (v *verifier) reportApacheLoss() {
 		v.found(f.format("after %s, Apache RocketMQ scans from %d and truncates the log at %d (%s): %d valid records after it are lost",
 			start, c.from, c.at, c.why, c.lost))
 	}
-}
-
-func plural(n int64, one, many string) string {
-	if n == 1 {
-		return one
-	}
-	return fmt.Sprintf("%d %s", n, many)
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 
 	"peregrine/internal/message"
+	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
 )
@@ -167,7 +168,7 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 		v.At = f.itemAt(w.chainAt)
 		v.Count = w.chains
 		w.v.found(v.format("%s not link to the slot's previous item, first at item %d: key queries may be incomplete",
-			plural(w.chains, "an item does", "items do"), w.chainAt))
+			plural.Phrase(w.chains, "an item does", "items do"), w.chainAt))
 	}
 	if w.v.d.Abort && w.at == len(w.v.d.Index)-1 {
 		return nil // the broker has crashed with these slots in memory, and its next start derives them
@@ -194,7 +195,7 @@ func (w *indexWalk) finishFile(f *IndexFile) error {
 		v.At = format.IndexHeaderBytes + badAt*format.IndexSlotBytes
 		v.Count = bad
 		w.v.found(v.format("%s not point to the newest item, first at slot %d: key queries may be incomplete",
-			plural(bad, "a slot does", "slots do"), badAt))
+			plural.Phrase(bad, "a slot does", "slots do"), badAt))
 	}
 	return nil
 }

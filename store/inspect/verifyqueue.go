@@ -9,6 +9,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/nested"
+	"peregrine/internal/plural"
 	"peregrine/internal/terminal"
 	"peregrine/store/format"
 )
@@ -533,7 +534,7 @@ func (v *verifier) checkTrailing(q *queueState, from, limit message.QueueOffset)
 		}
 		if hole >= 0 {
 			f := v.d.locateUnit(&Finding{Level: Fault, Kind: KindHole, Position: -1, Count: int64(off - hole)}, q.dir, hole)
-			v.found(f.format("%s followed by written entries", plural(int64(off-hole), "an empty ConsumeQueue entry",
+			v.found(f.format("%s followed by written entries", plural.Phrase(int64(off-hole), "an empty ConsumeQueue entry",
 				"empty ConsumeQueue entries")))
 			hole = -1
 		}

@@ -295,7 +295,7 @@ func (rs *receipts) close() {
 		return true
 	})
 	if rs.dropsAcks != nil {
-		rs.dropsAcks.doubt(duration(rs.server.Config.Get().RenewMaxTimeMillis))
+		rs.dropsAcks.doubt(message.Millis(rs.server.Config.Get().RenewMaxTimeMillis).Duration())
 	}
 }
 

@@ -113,8 +113,8 @@ func (c *call) checkReceive(r *receiveRequest) (request pop.Request, err error) 
 	cfg := c.conn.server.Config.Get()
 	r.autoRenew = r.autoRenew && cfg.EnableProxyAutoRenew
 	if r.autoRenew {
-		request.Invisible = duration(cfg.DefaultInvisibleTimeMills)
-	} else if err := checkInvisible(cfg, request.Invisible, duration(cfg.MinInvisibleTimeMillsForRecv)); err != nil {
+		request.Invisible = message.Millis(cfg.DefaultInvisibleTimeMills).Duration()
+	} else if err := checkInvisible(cfg, request.Invisible, message.Millis(cfg.MinInvisibleTimeMillsForRecv).Duration()); err != nil {
 		return request, err
 	}
 	if request.Count <= 0 {
@@ -259,8 +259,8 @@ func lacksIllegalPollingTime(version string) bool {
 func (r *receiver) pollingTime() (time.Duration, error) {
 	c := r.call
 	cfg := c.conn.server.Config.Get()
-	pollingMin := duration(cfg.GrpcClientConsumerMinLongPollingTimeoutMillis)
-	pollingMax := duration(cfg.GrpcClientConsumerMaxLongPollingTimeoutMillis)
+	pollingMin := message.Millis(cfg.GrpcClientConsumerMinLongPollingTimeoutMillis).Duration()
+	pollingMax := message.Millis(cfg.GrpcClientConsumerMaxLongPollingTimeoutMillis).Duration()
 	pollingMin = min(pollingMin, pollingMax)
 	wait, left := r.polling.asDuration(), 2*pop.WaitMax
 	if !c.deadline.IsZero() {

@@ -396,7 +396,7 @@ func (s *Server) scanSessions() {
 			}
 			s.sessions.mu.Unlock()
 			c.mu.Lock()
-			due := time.Since(c.registered) >= min(registerInterval, duration(s.Config.Get().ChannelExpiredTimeout)/4)
+			due := time.Since(c.registered) >= min(registerInterval, message.Millis(s.Config.Get().ChannelExpiredTimeout).Duration()/4)
 			c.mu.Unlock()
 			if expired {
 				c.end(pop.Abandoned)
@@ -414,7 +414,7 @@ func (s *Server) scanSessions() {
 
 // silenceMax returns how long a consumer may start no call and still keep its messages.
 func (s *Server) silenceMax() time.Duration {
-	return duration(s.Config.Get().ChannelExpiredTimeout) + silenceGrace
+	return message.Millis(s.Config.Get().ChannelExpiredTimeout).Duration() + silenceGrace
 }
 
 // silence returns the time since the client last started a call that enters its session, such as a

@@ -256,7 +256,7 @@ func (s *Server) subscription(settings *pb.Settings) (*wire.ConsumerData, error)
 		return nil, err
 	}
 	cfg := s.Config.Get()
-	sub.LongPollingTimeout = durationpb.New(duration(cfg.GrpcClientConsumerMaxLongPollingTimeoutMillis))
+	sub.LongPollingTimeout = durationpb.New(message.Millis(cfg.GrpcClientConsumerMaxLongPollingTimeoutMillis).Duration())
 	sub.ReceiveBatchSize = new(int32(cfg.GrpcClientConsumerLongPollingBatchSize))
 	sub.LiteSubscriptionQuota = new(lite.Quota(group))
 	sub.MaxLiteTopicSize = new(int32(message.LiteTopicBytesMax))
@@ -323,5 +323,5 @@ func exponential(cfg *config.Config, initialMs, maxMs int64, multiplier float64)
 
 // millis converts a retry delay. A longer one than invisibleMax could not be applied.
 func millis(cfg *config.Config, ms int64) *durationpb.Duration {
-	return durationpb.New(duration(min(max(ms, 0), invisibleMax(cfg).Milliseconds())))
+	return durationpb.New(message.Millis(min(max(ms, 0), invisibleMax(cfg).Milliseconds())).Duration())
 }

@@ -93,11 +93,9 @@ func (m *sentMessage) checkUserFields(rules *wire.ProducerRules) error {
 // exceeds compares n with a setting for which 0 means no limit.
 func exceeds[N int | int64](n, limit N) bool { return limit > 0 && n > limit }
 
-func duration(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
-
 // invisibleMax returns the longest invisible time that a client may ask for.
 func invisibleMax(cfg *config.Config) time.Duration {
-	return cmp.Or(duration(cfg.MaxInvisibleTimeMills), pop.InvisibleMax)
+	return cmp.Or(message.Millis(cfg.MaxInvisibleTimeMills).Duration(), pop.InvisibleMax)
 }
 
 // checkInvisible validates an invisible time. Applications look for the words of

@@ -394,7 +394,7 @@ func TestLeaseCountsFromTheProbe(t *testing.T) {
 func TestReportsOfApachesSlaveRenewTheLease(t *testing.T) {
 	c, master := &controller{}, newNode(t, elected, "brokerHeartbeatInterval=100", "controllerHeartBeatTimeoutMills=400")
 	p := c.member(t, c.elect(master, 1), 2, 1, 2)
-	nextReport := time.Now().Add(millis(master.Config.HaSendHeartbeatInterval) + reportSlack + time.Second/2)
+	nextReport := time.Now().Add(message.Millis(master.Config.HaSendHeartbeatInterval).Duration() + reportSlack + time.Second/2)
 	master.awaitLease("a lease until the next report", func(end time.Time) bool {
 		p.report(0)
 		return end.After(nextReport)

@@ -98,7 +98,7 @@ func (c *sender) echoed(token int64) {
 // to count for that long, and from its arrival.
 func (c *sender) heard() {
 	m := c.m
-	valid := max(m.Config.MasterLease(), millis(m.Config.HaSendHeartbeatInterval)+reportSlack)
+	valid := max(m.Config.MasterLease(), message.Millis(m.Config.HaSendHeartbeatInterval).Duration()+reportSlack)
 	now := time.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -74,8 +74,6 @@ const (
 // time a real slave has to send its TLS ClientHello.
 func connectionsMax() int { return max(budget.Files().Other/4, slavesMax) }
 
-func millis(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
-
 // The simulation lowers these.
 var (
 	// bufferBytes is the most that a master writes, or a slave reads, in one system call.

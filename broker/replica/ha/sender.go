@@ -99,7 +99,7 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 	}
 	m, r := c.m, bufio.NewReaderSize(c.stream, 1<<10)
 	p := m.protocol()
-	silence := millis(m.Config.HaHousekeepingInterval)
+	silence := message.Millis(m.Config.HaHousekeepingInterval).Duration()
 	var scratch [slaveHelloBytes]byte
 	_ = c.conn.SetDeadline(time.Now().Add(silence))
 	if p {
@@ -229,7 +229,7 @@ func (c *sender) write(ctx context.Context) error {
 		}
 		now := time.Now()
 		buf = c.appendProbeIfDue(buf, now)
-		_ = c.conn.SetWriteDeadline(now.Add(millis(cfg.HaHousekeepingInterval)))
+		_ = c.conn.SetWriteDeadline(now.Add(message.Millis(cfg.HaHousekeepingInterval).Duration()))
 		if _, err := c.stream.Write(buf); err != nil {
 			return err
 		}
@@ -247,7 +247,7 @@ func (c *sender) idle(ctx context.Context, timer *time.Timer) bool {
 	m := c.m
 	sent := message.PhyOffset(c.sent.Load())
 	began := time.Now()
-	interval := millis(m.Config.HaSendHeartbeatInterval)
+	interval := message.Millis(m.Config.HaSendHeartbeatInterval).Duration()
 	if c.echoes {
 		interval = min(interval, m.probeInterval()) // a probe travels with the heartbeat
 	}

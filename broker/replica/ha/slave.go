@@ -242,7 +242,7 @@ func (s *Slave) follow(ctx context.Context, u Upstream) error {
 			}
 		})
 	}}
-	_ = conn.SetDeadline(time.Now().Add(millis(s.Config.HaHousekeepingInterval)))
+	_ = conn.SetDeadline(time.Now().Add(message.Millis(s.Config.HaHousekeepingInterval).Duration()))
 	if s.protocol() {
 		st.epochs, err = s.handshake(ctx, conn, u)
 		if err != nil {

@@ -74,12 +74,14 @@ func (s *stream) run(from message.PhyOffset) error {
 	}
 }
 
-func (s *stream) silenceMax() time.Duration { return millis(s.Config.HaHousekeepingInterval) }
+func (s *stream) silenceMax() time.Duration {
+	return message.Millis(s.Config.HaHousekeepingInterval).Duration()
+}
 
 func (s *stream) probeWait() time.Duration { return max(s.probeInterval(), probeWaitMin) }
 
 func (s *stream) readTimeout() time.Duration {
-	timeout := min(millis(s.Config.HaSendHeartbeatInterval), s.silenceMax())
+	timeout := min(message.Millis(s.Config.HaSendHeartbeatInterval).Duration(), s.silenceMax())
 	if s.probed {
 		return min(timeout, s.probeWait())
 	}
@@ -122,7 +124,7 @@ func (s *stream) reportIfDue(now time.Time) error {
 	// The end of the log is ahead of next while the padding of a file arrives, and a master closes
 	// the connection of a slave that reports more than it was sent.
 	end := min(s.Store.Wrote(), s.next)
-	if end <= s.reported && now.Sub(s.told) < millis(s.Config.HaSendHeartbeatInterval) {
+	if end <= s.reported && now.Sub(s.told) < message.Millis(s.Config.HaSendHeartbeatInterval).Duration() {
 		return nil
 	}
 	if err := s.awaitSync(end); err != nil {
@@ -147,7 +149,7 @@ func (s *stream) awaitSync(end message.PhyOffset) error {
 		return nil
 	}
 	s.notifyEngine()
-	return s.Engine.WaitDurable(end, time.Now().Add(millis(s.Config.SyncFlushTimeout)))
+	return s.Engine.WaitDurable(end, time.Now().Add(message.Millis(s.Config.SyncFlushTimeout).Duration()))
 }
 
 func (s *stream) report(end message.PhyOffset) error {

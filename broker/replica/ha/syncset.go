@@ -216,7 +216,7 @@ func (m *Master) nextSet(now time.Time) (g Group, members []int64, pause time.Du
 
 	m.excuseStall(now)
 	m.excuseIdle(now)
-	pause = min(millis(m.Config.CheckSyncStateSetPeriod), m.Config.SlaveLagMax()/8, joinLag)
+	pause = min(message.Millis(m.Config.CheckSyncStateSetPeriod).Duration(), m.Config.SlaveLagMax()/8, joinLag)
 	for _, c := range m.conns {
 		if c.started && !c.learner && !slices.Contains(s.Members, c.id) {
 			m.considerJoining(c, now)
