@@ -114,7 +114,7 @@ type Server struct {
 	mailboxesClosed   bool       // guarded by claimMu; no new wakers are created
 	clock             atomic.Int64
 	sparseSenderUntil atomic.Int64 // by clock; see Conn.NoteSmallSend
-	stalled           atomic.Int64 // see Stalled
+	stalled           atomic.Int64 // see StuckFor
 
 	connections atomic.Int64 // open and admitted
 	conns       connTable
@@ -275,8 +275,8 @@ func (s *Server) tick() {
 	}
 }
 
-// Stalled returns the age of the oldest running iteration, rounded down by up to two seconds.
-func (s *Server) Stalled() time.Duration { return time.Duration(s.stalled.Load()) }
+// StuckFor returns the age of the oldest running iteration, rounded down by up to two seconds.
+func (s *Server) StuckFor() time.Duration { return time.Duration(s.stalled.Load()) }
 
 // Done returns a channel that is closed when the engine stops. If Err is then not nil, the process
 // should exit.

@@ -212,7 +212,7 @@ func TestStuckLoopIsNoticedAndAbandoned(t *testing.T) {
 	defer close(release)
 	s := startServer(t, &scripted{frame: func(*Conn, []byte) { <-release }}, func(o *Options) { o.Limits.SweepInterval = time.Millisecond })
 	dial(t, s.addr).send(requestOfSize(1))
-	testutil.Eventually(t, "the stall to show", func() bool { return s.Stalled() > 200*time.Millisecond })
+	testutil.Eventually(t, "the stall to show", func() bool { return s.StuckFor() > 200*time.Millisecond })
 	if s.Shutdown(0, nil) {
 		t.Error("Shutdown reported success")
 	}

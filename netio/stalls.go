@@ -20,11 +20,6 @@ import (
 // old the first input is. The kernel knows that only for the newest segment, so with steady traffic
 // this answer alone would hide most of a pause. So if that wait has returned far later than the
 // age of the input explains, the loop goes by the late return.
-//
-// When input has arrived
-//
-// Input that is ready when the loop polls has arrived since the poll before. Nothing says when
-// exactly, so the requests of one read are taken to have arrived evenly over that time.
 
 const (
 	// timedWaitMin is the shortest timeout of a wait. A shorter timeout would often end a wait
@@ -37,10 +32,6 @@ const (
 	readyWaitMax = 30 * time.Microsecond
 	// hugeInputBytes is the size from which one request may take as long as a stall.
 	hugeInputBytes = 1 << 20
-	// Arrival gives the requests of a read one time for each arrivalStep, and at most
-	// arrivalStepsMax times. That lets their latencies be recorded in groups.
-	arrivalStep     = 200 * time.Microsecond
-	arrivalStepsMax = 16
 )
 
 // timing is what a loop knows about its own time. All moments are results of sinceStart.
@@ -128,51 +119,4 @@ func (l *Loop) checkWait(timeout time.Duration, n int) int {
 	t.polledAt = t.readySince
 	t.stepBegan = sinceStart()
 	return n
-}
-
-// noteArrival estimates when the n bytes that have just been read from c have arrived. isFull means
-// that they have filled the buffer, so that the socket may have more.
-//
-// hot: 0 allocs; one system call after a full read or a long wait.
-func (l *Loop) noteArrival(c *Conn, n int, isFull bool) {
-	t, now := &l.timing, sinceStart()
-	from := cmp.Or(c.turn.inputSince, t.readySince)
-	if hasJustWoken := t.slept > 2*t.Threshold && time.Duration(now-from) <= t.Threshold; hasJustWoken && !c.isPaused() {
-		age := min(socketInputAge(c.gc.Fd()), t.slept)
-		if age < t.missed/2 {
-			age = t.missed
-		}
-		if age > t.Threshold {
-			from = now - int64(age)
-			t.readySince = from
-			t.WokeLate(from, now)
-		}
-	}
-	to := (from + now) / 2
-	c.turn.inputSince = 0
-	switch {
-	case isFull:
-		share := float64(n) / float64(n+socketUnread(c.gc.Fd()))
-		to = from + int64(share*float64(now-from))
-		c.turn.inputSince = to
-	case time.Duration(now-from) > t.Threshold:
-		to = max(now-int64(socketInputAge(c.gc.Fd())), from)
-	}
-	t.slept = 0
-	t.arrivedFrom = from
-	t.arrivedTo = to
-}
-
-// Arrival estimates when the i-th of the n requests of the present read has reached this machine,
-// as a result of stagetime.Now. For a request that was held and is resumed, that is about now.
-//
-// hot: 0 allocs.
-func (l *Loop) Arrival(i, n int) int64 {
-	t := &l.timing
-	window := t.arrivedTo - t.arrivedFrom
-	steps := min(window/int64(arrivalStep), arrivalStepsMax)
-	if steps <= 1 || n <= 1 {
-		return cmp.Or(t.arrivedTo, t.stepBegan)
-	}
-	return t.arrivedFrom + window*(int64(i)*steps/int64(n-1))/steps
 }

@@ -80,7 +80,7 @@ func (p *proxy) addrs() string {
 }
 
 func (p *proxy) stuck() error {
-	if stalled := p.ports.Net().Stalled(); stalled > frontend.StuckAfter {
+	if stalled := p.ports.Net().StuckFor(); stalled > frontend.StuckAfter {
 		return fmt.Errorf("an event loop has been %w for %v", frontend.ErrStuck, stalled)
 	}
 	return nil

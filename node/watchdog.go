@@ -42,7 +42,7 @@ func (n *Node) watchLoops(ctx context.Context) {
 		// Arm the watchdog only if there are other replicas, since the clients of a lone broker
 		// have nowhere to go. While a loop is stalled the watchdog is not reset, and so it fires in
 		// the end.
-		if n.cfg.Copies().Total > 1 && loops.Stalled() == 0 {
+		if n.cfg.Copies().Total > 1 && loops.StuckFor() == 0 {
 			watchdog.Reset(max(hangMin, 2*time.Duration(n.live.Get().SyncFlushTimeout)*time.Millisecond))
 		}
 	}

@@ -19,7 +19,7 @@ var ErrStuck = errors.New("stuck")
 // Stuck returns an error if an event loop, a worker or a read of old messages has spent too long on
 // one piece of work. It takes no lock that these hold meanwhile.
 func (s *Server) Stuck() error {
-	who, longest := "an event loop", s.net.Stalled()
+	who, longest := "an event loop", s.net.StuckFor()
 	now := stagetime.Now()
 	for _, w := range s.pool.workers {
 		if d := time.Duration(now - cmp.Or(w.busySince.Load(), now)); d > longest {
