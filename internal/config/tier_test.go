@@ -12,7 +12,7 @@ func TestTierErrorsHidePasswords(t *testing.T) {
 		{"peregrine.tier=s3://bucket/p", "peregrine.tierEndpoint=http://key:s3cr3t@host:1"},
 	} {
 		if _, _, err := Cmdline.Load(args, func(string) string { return "" }, os.ReadFile); err == nil ||
-			strings.Contains(err.Error(), "s3cr3t") {
+			!strings.Contains(err.Error(), "peregrine.tier") || strings.Contains(err.Error(), "s3cr3t") {
 			t.Errorf("%v: %v", args, err)
 		}
 	}

@@ -17,7 +17,8 @@ const installedRunbook = "/usr/share/doc/peregrine/docs/runbooks/full-disk.md"
 
 func TestHostedWorkflowIsValid(t *testing.T) {
 	const actionlint = "github.com/rhysd/actionlint/cmd/actionlint@v1.7.12"
-	interop.Must(t, interop.RunProgram(interop.InRepository(), "go", "run", actionlint, ".github/workflows/ci.yml"))
+	interop.Must(t, interop.RunProgram(interop.InRepository(), "go", "run", actionlint,
+		".github/workflows/ci.yml", ".github/workflows/nightly.yml"))
 }
 
 // testDebianPackage installs, upgrades and purges the deb in a bare Debian. That has no systemd, so

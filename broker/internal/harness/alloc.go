@@ -104,3 +104,10 @@ func MeasureAllocations(t *testing.T, b *Broker, requests, inflight int, frame f
 	mallocs, timers := after.Mallocs-before.Mallocs, uint64(timerMallocsPerSecond*took.Seconds())
 	return mallocs - min(mallocs, timers)
 }
+
+// RunFrames sends n different frames of equal length at once, and waits for their responses.
+func (p *Pipeline) RunFrames(frames []byte, n int) error {
+	p.frames = frames
+	p.inflight = n
+	return p.Run(n)
+}

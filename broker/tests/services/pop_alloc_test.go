@@ -5,7 +5,10 @@
 package services
 
 import (
+	"fmt"
 	"math"
+	"runtime"
+	"strings"
 	"testing"
 
 	. "peregrine/broker/internal/harness"
@@ -27,23 +30,54 @@ func TestHotPopAndAckAllocateOnlyDeliveries(t *testing.T) {
 	h.MaxMsgNums = 1
 	h.Exp = "TagA || TagB || TagC || TagD || TagE"
 	h.ExpType = "TAG"
-	ack := c.ExpectPop(h, "x")[0].Ack
-	for _, r := range []struct {
-		code    wire.RequestCode
-		header  any
-		allowed float64
-	}{{wire.RequestPopMessage, h, 1}, {wire.RequestAckMessage, &ack, 0}} {
-		// A periodic task, such as a checkpoint, can fall into one of these short measurements. An
-		// allocation for each request shows in all of them.
-		per := math.Inf(1)
-		for i := 0; i < attempts && per > r.allowed+MallocsPerMessageMax; i++ {
-			mallocs := MeasureAllocations(t, b, requests, 8, func(int) []byte {
-				return wire.AppendRequest(nil, enc, r.code, 1, 0, wire.LanguageJava, wire.Version, r.header, nil)
-			})
-			per = float64(mallocs) / requests
+
+	// A periodic task, such as a checkpoint, can fall into one of these short measurements. An
+	// allocation for each request shows in all of them.
+	perPop, perAck := math.Inf(1), math.Inf(1)
+	for i := 0; i < attempts && perPop > 1+MallocsPerMessageMax; i++ {
+		perPop = float64(MeasureAllocations(t, b, requests, 8, func(int) []byte {
+			return wire.AppendRequest(nil, enc, wire.RequestPopMessage, 1, 0, wire.LanguageJava, wire.Version, h, nil)
+		})) / requests
+	}
+	for i := 0; i < attempts && perAck > MallocsPerMessageMax; i++ {
+		perAck = measureAcks(t, b, c, fmt.Sprint("acks", i))
+	}
+	if perPop > 1+MallocsPerMessageMax || perAck > MallocsPerMessageMax {
+		t.Errorf("%.2f mallocs per pop and %.2f per ack, want 1 and 0", perPop, perAck)
+	}
+}
+
+// measureAcks returns the mallocs for each ack that ends a delivery.
+func measureAcks(t *testing.T, b *Broker, c *Client, group string) float64 {
+	// From this offset on, all acks have the same length. The earlier acks warm up.
+	const first, end = 1024, 5120
+	h := PopHeader(group, "Hot", 1000)
+	pipeline := NewPipeline(t, b, 1, nil)
+	var bursts [][]byte
+	for offset := 0; offset < end; offset += int(h.MaxMsgNums) {
+		var frames []byte
+		for _, m := range c.ExpectPop(h, strings.TrimSpace(strings.Repeat("x ", int(h.MaxMsgNums)))) {
+			if offset < first {
+				c.ExpectReply(0, wire.RequestAckMessage, &m.Ack, "")
+			}
+			frames = wire.AppendRequest(frames, c.Encoding, wire.RequestAckMessage, 1, 0, wire.LanguageJava, wire.Version, &m.Ack, nil)
 		}
-		if per > r.allowed+MallocsPerMessageMax {
-			t.Errorf("%.2f mallocs per request %d, want %v", per, r.code, r.allowed)
+		if offset >= first {
+			bursts = append(bursts, frames)
 		}
 	}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	for _, frames := range bursts {
+		if err := pipeline.RunFrames(frames, int(h.MaxMsgNums)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	runtime.ReadMemStats(&after)
+	var committed wire.OffsetResponseHeader
+	query := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: group, Topic: "Hot"}
+	if err := wire.DecodeHeader(c.MustCall(wire.RequestQueryConsumerOffset, query, ""), &committed); err != nil || committed.Offset != end {
+		t.Fatalf("after the acks, the group is at %d: %v", committed.Offset, err)
+	}
+	return float64(after.Mallocs-before.Mallocs) / (end - first)
 }
