@@ -33,7 +33,7 @@ func (a *app) backupCommand() *cobra.Command {
 			// Each response is a new buffer, and little else is on the heap. With the default
 			// setting, the garbage collector would run every few responses and take half of the
 			// time.
-			defer debug.SetGCPercent(debug.SetGCPercent(400))
+			defer debug.SetGCPercent(debug.SetGCPercent(200))
 			return a.backup(ctx, args[0], int64(bytes))
 		})
 	cmd.Long = "Copy the messages, offsets, topics, groups and users of every broker name into DIRECTORY, while the brokers run.\n" +

@@ -26,7 +26,7 @@ const (
 	blockBytesMin     = 32<<10 - sysio.PageSize
 	blockBytesMax     = 1<<20 - sysio.PageSize
 	// requestsMax bounds the requests that are under way.
-	requestsMax = 6
+	requestsMax = 4
 	// pollInterval is the pause while a replica catches up or prepares its snapshot.
 	pollInterval = 20 * time.Millisecond
 )
