@@ -59,7 +59,7 @@ func TestBackupAndRestore(t *testing.T) {
 
 	// A broker name that has been saved before, and is now down, does not keep out the others.
 	s.check(os.CopyFS(filepath.Join(dir, "broker-b"), os.DirFS(filepath.Join(dir, "broker-a"))))
-	expectCommand(t, "backup "+dir+at, exit.Failed, "broker-a  "+s.addr, "broker-b was not saved, because it is down")
+	expectCommand(t, "backup "+dir+at, exit.Failed, "broker-a  "+s.addr, "broker-b is down and was not saved")
 }
 
 func TestBackupSaysThatItLacksTheTier(t *testing.T) {

@@ -56,7 +56,7 @@ var exemptCommands = map[string]string{
 // commandArguments has the arguments of each command that needs some. DIR is a directory.
 var commandArguments = map[string]string{
 	"produce": "T m", "consume": "T", "request": "T m --timeout 1s", "reply": "Absent", "top": "-c 1 -i 100ms",
-	"apply": "-f DIR/definitions -y", "health": "--max-disk 100",
+	"apply": "-f DIR/definitions -y", "health": "--max-disk 100", "backup": "DIR/backup",
 	"topic create": "New", "topic update": "T -q 5", "topic describe": "T", "topic delete": "T -y", "topic export": "T",
 	"topic import": "T DIR/export",
 	"group create": "new", "group update": "g --retries 3", "group delete": "g -y", "group describe": "g", "group lag": "g",
@@ -115,7 +115,7 @@ func TestEveryCommandNamesABrokerThatIsDown(t *testing.T) {
 	succeeds := map[string]bool{
 		"health": false, "cluster replicas": false, "group seek": false, "group create": false, "group update": false,
 		"group delete": false, "topic create": false, "topic update": false, "topic delete": false, "config set": false,
-		"quota set": false, "apply": false, "cluster export": false, "topic export": false, "message key": false,
+		"quota set": false, "apply": false, "cluster export": false, "topic export": false, "message key": false, "backup": false,
 		"produce": true, "consume": true, "cluster status": true, "mqadmin resetOffsetByTime": true, "mqadmin deleteTopic": true,
 	}
 	for _, path := range commandPaths(allCommands()) {

@@ -47,11 +47,10 @@ func (a *app) backupCommand() *cobra.Command {
 // backup goes on after a broker name has failed, so that one broker that is down does not leave all
 // backups out of date.
 func (a *app) backup(ctx context.Context, dir string, rate int64) error {
-	view, err := a.NameServerView(ctx)
+	view, err := a.ClusterView(ctx)
 	if err != nil {
 		return err
 	}
-	a.SkipDownWarning()
 	replicas, err := a.Replicas(ctx)
 	if err != nil {
 		return err
@@ -76,7 +75,7 @@ func (a *app) backup(ctx context.Context, dir string, rate int64) error {
 		// A broker name that has been saved before is missed even if no name server remembers it.
 		for _, name := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(saved, view.Absent())))) {
 			if !view.IsRegistered(name) {
-				failed = append(failed, fmt.Sprintf("%s was not saved, because it is down; "+
+				failed = append(failed, fmt.Sprintf("%s is down and was not saved; "+
 					"if it is gone for good, retire it and move %s away", name, filepath.Join(dir, name)))
 			}
 		}
