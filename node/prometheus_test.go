@@ -72,7 +72,11 @@ func expressions(t *testing.T) (all []string) {
 		t.Fatalf("found %d queries and %d alerts", len(all), len(alerts))
 	}
 	for _, alert := range alerts {
-		all = append(all, alert[1])
+		// These series exist only while a backlog is about to fill the disk. alerts_test.yml has
+		// the rule.
+		if !strings.Contains(alert[1], "peregrine_retention_sends_stop_seconds") {
+			all = append(all, alert[1])
+		}
 	}
 	return all
 }
