@@ -41,8 +41,9 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		actions, resources, _ := strings.Cut(row.Need, " ")
 		open, cluster := row.Need == "open", strings.HasPrefix(resources, "cluster")
 		mayBeOpen := row.ServedBy == wire.ByNamesrv || row.Code == wire.RequestNotifyBrokerRoleChanged // controllers do not sign
-		// One has the passwords, and the other names the address of a client.
-		super := row.Code == wire.RequestGetSnapshot || row.Code == wire.RequestForwardConnection
+		// These have the passwords or all messages, or name the address of a client.
+		super := slices.Contains([]wire.RequestCode{wire.RequestGetSnapshot, wire.RequestGetBackupSnapshot, wire.RequestReadLog,
+			wire.RequestForwardConnection}, row.Code)
 		anyUser := row.Code == wire.RequestGetCatalogStatus // it has only the broker names, as the routes do
 		if open && !mayBeOpen || anyUser != (row.Need == "user") || super != (row.Need == "super") {
 			t.Errorf("%s needs %q, which this test does not expect", row.Name, row.Need)

@@ -150,17 +150,17 @@ func expectError(t *testing.T, err error, text string) {
 
 var smallLog = []string{"mappedFileSizeCommitLog=65536"}
 
-// fill sends n messages to T that each take a third of a log file, and whose bodies begin with
+// sendLarge sends n messages to T that each take a third of a log file, and whose bodies begin with
 // text.
-func fill(b *Broker, text string, n int) {
+func sendLarge(b *Broker, text string, n int) {
 	c := b.Connect()
 	for range n {
 		c.MustSend(SendHeader("T", 0, ""), append([]byte(text), make([]byte, 20_000)...))
 	}
 }
 
-// expectFilled compares the beginnings of all messages of T.
-func expectFilled(t *testing.T, b *Broker, want string) {
+// expectLarge compares the beginnings of all messages of T.
+func expectLarge(t *testing.T, b *Broker, want string) {
 	t.Helper()
 	got := ""
 	for _, body := range b.Connect().Drain("T", 0, 0, int(b.Store.Queue("T", 0).Next())) {
@@ -242,7 +242,7 @@ func TestBackupUnderTrafficKeepsPendingMessages(t *testing.T) {
 	producer.End(producer.Begin("Halves", 0, "committed", ""), message.SysFlagTransactionCommit)
 	master.Admin.ExpectAll("Halves", "committed")
 	producer.Begin("Halves", 0, "open", "")
-	fill(master, "a", 5)
+	sendLarge(master, "a", 5)
 
 	busy, target := sourceOf(t, "slave", slave), faultfs.New()
 	sender := master.Connect()
@@ -259,7 +259,7 @@ func TestBackupUnderTrafficKeepsPendingMessages(t *testing.T) {
 
 	b := restored(t, target, master, settings)
 	b.Admin = b.Connect()
-	expectFilled(t, b, "aaaaa")
+	expectLarge(t, b, "aaaaa")
 	if got := slices.Sorted(slices.Values(b.Admin.Drain("Later", 0, 0, 2))); !slices.Equal(got, []string{"delayed", "timer"}) {
 		t.Errorf("delivered %q", got)
 	}
@@ -275,14 +275,14 @@ func TestBackupKeepsItsRate(t *testing.T) {
 	t.Parallel()
 	const rate = 1 << 20
 	b, target := Start(t, With(smallLog...)), faultfs.New()
-	fill(b, "a", 12)
+	sendLarge(b, "a", 12)
 	began := time.Now()
 	result, err := backup.Save(t.Context(), backup.Options{FS: target, Dir: backupDir, Broker: "test", Master: sourceOf(t, "master", b),
 		Rate: rate, Progress: func(int64, int64) {}})
 	if took := time.Since(began); err != nil || took.Seconds() < 0.5*float64(result.Copied)/rate {
 		t.Fatalf("copied %d bytes in %v, with the error %v", result.Copied, took, err)
 	}
-	expectFilled(t, restored(t, target, b, With(smallLog...)), "aaaaaaaaaaaa")
+	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaaaaaaaaaaa")
 }
 
 func TestBackupCopiesOnlyWhatIsNew(t *testing.T) {
@@ -294,7 +294,7 @@ func TestBackupCopiesOnlyWhatIsNew(t *testing.T) {
 		text string
 		n    int
 	}{{"", 0}, {"a", 7}, {"", 0}, {"b", 1}, {"c", 4}} {
-		fill(b, step.text, step.n)
+		sendLarge(b, step.text, step.n)
 		result := save(t, target, master)
 		if result.Copied != result.LogBytes()-before {
 			t.Errorf("copied %d bytes, but the log has grown from %d to %d", result.Copied, before, result.LogBytes())
@@ -307,11 +307,11 @@ func TestBackupCopiesOnlyWhatIsNew(t *testing.T) {
 
 	// A restored broker continues the same backup.
 	b = restored(t, target, b, With(smallLog...))
-	fill(b, "d", 1)
+	sendLarge(b, "d", 1)
 	if result := save(t, target, sourceOf(t, "restored", b)); result.Copied != result.LogBytes()-before {
 		t.Errorf("copied %d bytes of %d from the restored broker", result.Copied, result.LogBytes())
 	}
-	expectFilled(t, restored(t, target, b, With(smallLog...)), "aaaaaaabccccd")
+	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaaaaaabccccd")
 }
 
 // The machine of the backup loses its power after each operation on its disk.
@@ -319,9 +319,9 @@ func TestInterruptedBackupLeavesAWholeBackup(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
 	master := sourceOf(t, "master", b)
-	fill(b, "a", 4)
+	sendLarge(b, "a", 4)
 	old := save(t, target, master)
-	fill(b, "b", 4)
+	sendLarge(b, "b", 4)
 	var cuts []*faultfs.FS
 	target.Observe(func(e faultfs.Event) {
 		if e.Done && e.Op&(faultfs.OpRename|faultfs.OpRemove|faultfs.OpSyncDir|faultfs.OpSync) != 0 {
@@ -344,14 +344,14 @@ func TestInterruptedBackupLeavesAWholeBackup(t *testing.T) {
 	if len(seen) != 2 || !seen[old.LogBytes()] || !seen[newer.LogBytes()] || !hasResumed {
 		t.Errorf("the backups had logs of %v bytes, and a run has resumed: %v", seen, hasResumed)
 	}
-	expectFilled(t, restored(t, cuts[len(cuts)/2], b, With(smallLog...)), "aaaabbbb")
+	expectLarge(t, restored(t, cuts[len(cuts)/2], b, With(smallLog...)), "aaaabbbb")
 }
 
 // The source fails at each request in turn.
 func TestBackupGoesOnWithAnotherReplica(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsReplica(), With(smallLog...)).Pair()
-	fill(master, "a", 4)
+	sendLarge(master, "a", 4)
 	errKilled := errors.New("killed")
 	for requests := 0; ; requests++ {
 		dying, left, target := sourceOf(t, "slave", slave), requests, faultfs.New()
@@ -377,28 +377,28 @@ func TestBackupGoesOnWithAnotherReplica(t *testing.T) {
 func TestBackupOutlastsAFailover(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsReplica(), With(smallLog...)).Pair()
-	fill(master, "a", 7)
+	sendLarge(master, "a", 7)
 	target := faultfs.New()
 	save(t, target, sourceOf(t, "master", master), sourceOf(t, "slave", slave).once(wire.RequestReadLog, 2, func() {
 		master.Shutdown()
 		slave.Promote(2, 2)
-		fill(slave, "b", 2)
+		sendLarge(slave, "b", 2)
 	}))
-	expectFilled(t, restored(t, target, slave, With(smallLog...)), "aaaaaaabb")
+	expectLarge(t, restored(t, target, slave, With(smallLog...)), "aaaaaaabb")
 }
 
 func TestBackupPassesOverASlaveThatLags(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsReplica(), With("allAckInSyncStateSet=false"), With(smallLog...)).Pair()
-	fill(master, "a", 1)
+	sendLarge(master, "a", 1)
 	slave.StopSlave()
-	fill(master, "b", 1)
+	sendLarge(master, "b", 1)
 	target := faultfs.New()
 	_, warnings, err := trySave(t, target, sourceOf(t, "master", master), sourceOf(t, "slave", slave))
 	if err != nil || !strings.Contains(warnings, "slave lacks the newest messages") {
 		t.Fatalf("the backup has ended with %v, and warned %q", err, warnings)
 	}
-	expectFilled(t, restored(t, target, master, With(smallLog...)), "ab")
+	expectLarge(t, restored(t, target, master, With(smallLog...)), "ab")
 	_, _, err = trySave(t, target, sourceOf(t, "slave", slave))
 	expectError(t, err, "slave is not the master")
 }
@@ -407,11 +407,11 @@ func TestBackupPassesOverASlaveThatLags(t *testing.T) {
 func TestBackupFollowsALogThatHasLostItsEnd(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
-	fill(b, "a", 4)
+	sendLarge(b, "a", 4)
 	b.Shutdown()
 	earlier := b.Disk.(*faultfs.FS).Kill()
 	b.Restart(b.Disk)
-	fill(b, "b", 1)
+	sendLarge(b, "b", 1)
 	save(t, target, sourceOf(t, "master", b))
 	before := filesOf(target, backupDir)
 
@@ -419,7 +419,7 @@ func TestBackupFollowsALogThatHasLostItsEnd(t *testing.T) {
 	moving := sourceOf(t, "master", b)
 	_, _, err := trySave(t, target, moving.once(wire.RequestGetBackupSnapshot, 0, func() {
 		b.Restart(earlier)
-		fill(b, "c", 2)
+		sendLarge(b, "c", 2)
 		moving.addr = b.Addr
 	}))
 	expectError(t, err, "has restarted")
@@ -430,7 +430,7 @@ func TestBackupFollowsALogThatHasLostItsEnd(t *testing.T) {
 		}
 	}
 	save(t, target, sourceOf(t, "master", b))
-	expectFilled(t, restored(t, target, b, With(smallLog...)), "aaaacc")
+	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaaacc")
 }
 
 func TestBackupOutlastsRetention(t *testing.T) {
@@ -439,7 +439,7 @@ func TestBackupOutlastsRetention(t *testing.T) {
 	b.Admin = b.Connect()
 	b.Admin.CreateTopic("T", 1)
 	b.Admin.SendTimer("T", "pending", message.PropertyTimerDelayMs, 3_600_000)
-	fill(b, "a", 9)
+	sendLarge(b, "a", 9)
 	result := save(t, target, sourceOf(t, "master", b).once(wire.RequestReadLog, 4, func() { b.Expire(t, b.Admin) }))
 	if result.Log[0].Start == 0 || len(filesOf(target, backupDir)) != len(result.Log)+2 {
 		t.Errorf("the backup keeps a part of the log that has expired: %+v", result.Log)
@@ -499,10 +499,10 @@ func TestRefusedBackupChangesNothing(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
 	master := sourceOf(t, "master", b)
-	fill(b, "a", 4)
+	sendLarge(b, "a", 4)
 	save(t, target, master)
 	before := filesOf(target, backupDir)
-	fill(b, "b", 7)
+	sendLarge(b, "b", 7)
 	expectRefused := func(from *source, text string) {
 		t.Helper()
 		_, _, err := trySave(t, target, from)
@@ -528,7 +528,7 @@ func TestRefusedBackupChangesNothing(t *testing.T) {
 func TestBackupNoticesCorruptRecords(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
-	fill(b, "a", 4)
+	sendLarge(b, "a", 4)
 	flipByte(t, b.Disk, "/data/commitlog/"+FirstFile, 30_000)
 	_, _, err := trySave(t, target, sourceOf(t, "master", b))
 	expectError(t, err, "does not match its CRC")
@@ -555,7 +555,7 @@ func TestDamagedBackupIsNotRestored(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
 	master := sourceOf(t, "master", b)
-	fill(b, "a", 7)
+	sendLarge(b, "a", 7)
 	save(t, target, master)
 	for path, content := range filesOf(target, backupDir) {
 		isManifest := strings.HasSuffix(path, ".json")
@@ -589,7 +589,7 @@ func TestDamagedBackupIsNotRestored(t *testing.T) {
 func TestRestoreNeedsAnEmptyDirectoryAndSurvivesAPowerCut(t *testing.T) {
 	t.Parallel()
 	b, disk := Start(t, With(smallLog...)), faultfs.New()
-	fill(b, "a", 4)
+	sendLarge(b, "a", 4)
 	save(t, disk, sourceOf(t, "master", b))
 	var cuts []*faultfs.FS
 	disk.Observe(func(e faultfs.Event) {
