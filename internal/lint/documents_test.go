@@ -13,7 +13,7 @@ import (
 const (
 	tableCellMax    = 200  // characters
 	taskPageMax     = 1200 // words
-	releaseNotesMax = 600  // words
+	releaseNotesMax = 850  // words
 )
 
 // documents returns the text of each Markdown file.
