@@ -44,13 +44,6 @@ func clientOf(t *testing.T, nameServers ...*admintest.Server) (c *Client, notes 
 	return c, notes
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func TestNameServerThatKnowsAPartOfTheCluster(t *testing.T) {
 	var plain wire.DepartedHeader
 	a, b := map[int64]string{0: "a:1"}, map[int64]string{0: "b:1"}
@@ -74,13 +67,13 @@ func TestNameServerThatKnowsAPartOfTheCluster(t *testing.T) {
 					return addrs
 				}
 				route, err := c.Route(t.Context(), "T")
-				must(t, err)
+				testutil.Must(t, err)
 				testutil.Equal(t, "the route", addrsOf(BrokersOf(route)), []string{"a:1", "b:1"})
 				brokers, err := c.Brokers(t.Context())
-				must(t, err)
+				testutil.Must(t, err)
 				testutil.Equal(t, "the masters", addrsOf(brokers), []string{"a:1", "b:1"})
 				topics, err := c.TopicNames(t.Context())
-				must(t, err)
+				testutil.Must(t, err)
 				testutil.Equal(t, "the topics", topics, []string{"T", "a", "b"})
 				testutil.Equal(t, "the warnings", *notes, "")
 			})
@@ -92,7 +85,7 @@ func TestCompleteAnswerNeedsOneNameServer(t *testing.T) {
 	second := admintest.NewServer(t, nil)
 	c, _ := clientOf(t, admintest.NewServer(t, nil), second)
 	_, err := c.Route(t.Context(), "T")
-	must(t, err)
+	testutil.Must(t, err)
 	requests := second.Count(wire.RequestGetBrokerClusterInfo) + second.Count(wire.RequestGetRouteInfoByTopic)
 	testutil.Equal(t, "the requests to the second name server", requests, 0)
 }
@@ -101,7 +94,7 @@ func TestNewTopicThatTheFirstNameServerLacks(t *testing.T) {
 	first := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{wire.RequestGetRouteInfoByTopic: {Code: wire.ResponseTopicNotExist}})
 	c, _ := clientOf(t, first, admintest.NewServer(t, nil))
 	_, err := c.Route(t.Context(), "T")
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 // catalogMember starts a broker whose catalog has the broker names a and b.
@@ -113,13 +106,13 @@ func TestBrokerThatARestartedNameServerLacksIsNotDown(t *testing.T) {
 	addrs := map[int64]string{0: catalogMember(t).Addr}
 	c, _ := clientOf(t, nameServerWith(t, listed{"a": addrs}, wire.DepartedHeader{}),
 		nameServerWith(t, listed{"a": addrs, "b": addrs}, wire.DepartedHeader{}))
-	must(t, c.CheckComplete(t.Context()))
+	testutil.Must(t, c.CheckComplete(t.Context()))
 }
 
 func TestNameServerThatIsCutOffIsNoReasonToRetire(t *testing.T) {
 	c, _ := clientOf(t, nameServerWith(t, nil, wire.DepartedHeader{Departed: `{"c":["a"]}`, CutOff: true}))
 	v, err := c.ClusterView(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	testutil.Contains(t, "the advice", v.RetireHint("a"), "list all name servers")
 }
 
@@ -127,7 +120,7 @@ func TestSettingReachesASlaveThatIsCutOffThroughTheCatalog(t *testing.T) {
 	slave := admintest.NewServer(t, map[wire.RequestCode]wire.Reply{wire.RequestUpdateBrokerConfig: {Code: wire.ResponseSystemError}})
 	c, notes := clientOf(t, nameServerWith(t, listed{"a": {0: catalogMember(t).Addr, 2: slave.Addr}}, wire.DepartedHeader{}))
 	brokers, err := c.SettingBrokers(t.Context(), []string{"fileReservedTime"})
-	must(t, err)
-	must(t, c.CallAll(t.Context(), brokers, wire.RequestUpdateBrokerConfig, nil, nil))
+	testutil.Must(t, err)
+	testutil.Must(t, c.CallAll(t.Context(), brokers, wire.RequestUpdateBrokerConfig, nil, nil))
 	testutil.Contains(t, "the warnings", *notes, slave.Addr, "catalog")
 }

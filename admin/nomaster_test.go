@@ -33,7 +33,7 @@ func TestChangeOfAUserReportsABrokerWithoutAMaster(t *testing.T) {
 	})
 	c, _ := clientOf(t, nameServerWith(t, listed{"a": {1: slave.Addr}, "b": {0: master.Addr}}, wire.DepartedHeader{}))
 	brokers, err := c.UserBrokers(t.Context(), true)
-	must(t, err)
+	testutil.Must(t, err)
 	err = c.CallAll(t.Context(), brokers, wire.RequestAuthDeleteUser, nil, nil)
 	testutil.Contains(t, "the error", fmt.Sprint(err), "broker a has no master", "already done on b")
 }

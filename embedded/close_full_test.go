@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -17,10 +18,10 @@ func TestCloseWithClientsConnected(t *testing.T) {
 	defer checkLeaks(t)()
 	b := ForTest(t, Options{Topics: []Topic{{Name: "busy"}, {Name: "idle"}}})
 	console, err := url.Parse(b.ConsoleURL())
-	must(t, err)
+	testutil.Must(t, err)
 	for _, addr := range []string{b.Addr(), b.NameServer(), b.Endpoint(), console.Host} {
 		silent, err := net.Dial("tcp", addr)
-		must(t, err)
+		testutil.Must(t, err)
 		defer silent.Close()
 	}
 
@@ -31,7 +32,7 @@ func TestCloseWithClientsConnected(t *testing.T) {
 	var clients sync.WaitGroup
 	for _, request := range []client.Request{pull, send} {
 		conn, err := client.Dial(b.Addr(), wire.EncodingJSON, time.Minute)
-		must(t, err)
+		testutil.Must(t, err)
 		clients.Go(func() {
 			defer conn.Close()
 			for err == nil {
@@ -40,6 +41,6 @@ func TestCloseWithClientsConnected(t *testing.T) {
 		})
 	}
 	expect(t, b, "consume busy --follow --from beginning --count 1", "broker-a")
-	must(t, b.Close())
+	testutil.Must(t, b.Close())
 	clients.Wait()
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"peregrine/cli"
+	"peregrine/internal/testutil"
 )
 
 // expectOffline is expect for a command that works on a directory.
@@ -23,14 +24,14 @@ func TestToolsRecognizeADevelopmentStore(t *testing.T) {
 	o := Options{Dir: t.TempDir()}
 	b := ForTest(t, o)
 	expect(t, b, "produce orders kept -k key", "broker-a")
-	must(t, b.Close())
+	testutil.Must(t, b.Close())
 
 	const doctor = "doctor --bind 127.0.0.1 --port 0 --http off peregrine.grpcListen=off peregrine.namesrvListen=off --store "
 	expectOffline(t, doctor+o.Dir, "add --dev")
 	expectOffline(t, doctor+filepath.Dir(o.Dir)+" --dev", "has not created")
 
-	must(t, os.RemoveAll(filepath.Join(o.Dir, "consumequeue")))
-	must(t, os.RemoveAll(filepath.Join(o.Dir, "index")))
+	testutil.Must(t, os.RemoveAll(filepath.Join(o.Dir, "consumequeue")))
+	testutil.Must(t, os.RemoveAll(filepath.Join(o.Dir, "index")))
 	expectOffline(t, "dump --repair --yes "+o.Dir, "")
 	expectOffline(t, "dump consumequeue "+o.Dir, "orders")
 	expect(t, ForTest(t, o), "message key orders key", "kept")
@@ -40,7 +41,7 @@ func TestVerifyOfADevelopmentStoreIgnoresTheClientsNameServer(t *testing.T) {
 	o := Options{Dir: t.TempDir()}
 	b := ForTest(t, o)
 	expect(t, b, "produce orders kept", "broker-a")
-	must(t, b.Close())
+	testutil.Must(t, b.Close())
 
 	t.Setenv("NAMESRV_ADDR", "127.0.0.1:19876")
 	expectOffline(t, "dump --verify "+o.Dir, "\n0 findings")

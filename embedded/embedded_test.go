@@ -26,13 +26,6 @@ import (
 	"peregrine/wire/client"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // expect runs a command against b, and checks that it prints want, as a result or as an error.
 func expect(t testing.TB, b *Broker, line, want string) {
 	t.Helper()
@@ -45,7 +38,7 @@ func expect(t testing.TB, b *Broker, line, want string) {
 
 func descriptors(t *testing.T) int {
 	entries, err := os.ReadDir("/dev/fd")
-	must(t, err)
+	testutil.Must(t, err)
 	return len(entries)
 }
 
@@ -53,8 +46,8 @@ func descriptors(t *testing.T) int {
 func checkLeaks(t *testing.T) func() {
 	temporary := t.TempDir()
 	t.Setenv("TMPDIR", temporary)
-	must(t, ForTest(t, Options{}).Close()) // the runtime opens its poller once
-	percent := debug.SetGCPercent(-1)      // finalizers would close leaked files
+	testutil.Must(t, ForTest(t, Options{}).Close()) // the runtime opens its poller once
+	percent := debug.SetGCPercent(-1)               // finalizers would close leaked files
 	running := goleak.IgnoreCurrent()
 	open := descriptors(t)
 	return func() {
@@ -82,31 +75,31 @@ func TestTwentyBrokersLeaveNothingBehind(t *testing.T) {
 		starts.Go(func() { brokers[i], errs[i] = Start(Options{}) })
 	}
 	starts.Wait()
-	must(t, errors.Join(errs...))
-	must(t, brokers[0].CreateTopic(Topic{Name: "chats", Type: "LITE"}))
+	testutil.Must(t, errors.Join(errs...))
+	testutil.Must(t, brokers[0].CreateTopic(Topic{Name: "chats", Type: "LITE"}))
 	for _, b := range brokers {
 		expect(t, b, "produce orders "+b.Addr(), "created topic")
 		expect(t, b, "produce orders later --delay 1h", "broker-a")
 	}
 	for _, b := range brokers {
 		expect(t, b, "consume orders -g billing --raw", b.Addr())
-		must(t, b.Close())
+		testutil.Must(t, b.Close())
 	}
 }
 
 func TestFailedStartsLeaveNothingBehind(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	defer taken.Close()
 	foreign := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(foreign, "notes"), nil, 0o600))
+	testutil.Must(t, os.WriteFile(filepath.Join(foreign, "notes"), nil, 0o600))
 	running := ForTest(t, Options{Dir: t.TempDir()})
 	set := func(key, value string) Options { return Options{Settings: map[string]string{key: value}} }
 
 	if _, err := Start(Options{Dir: running.Dir()}); err == nil {
 		t.Fatal("two brokers have one store")
 	}
-	must(t, running.Close())
+	testutil.Must(t, running.Close())
 	defer checkLeaks(t)()
 	for want, o := range map[string]Options{
 		"unknown setting":   set("noSuchKey", "1"),
@@ -135,7 +128,7 @@ func TestOwnDirectoryKeepsTheMessages(t *testing.T) {
 	o := Options{Dir: t.TempDir(), Topics: []Topic{{Name: "orders"}}}
 	b := ForTest(t, o)
 	expect(t, b, "produce orders kept", "broker-a")
-	must(t, b.Close())
+	testutil.Must(t, b.Close())
 	if err := b.CreateTopic(Topic{Name: "late"}); !errors.Is(err, ErrClosed) {
 		t.Errorf("after Close: %v", err)
 	}
@@ -150,7 +143,7 @@ func TestStoreIsSmallAndTakesTheLargestMessage(t *testing.T) {
 	b := ForTest(t, Options{Dir: t.TempDir()})
 	expect(t, b, "produce orders hello", "broker-a")
 	var used int64
-	must(t, filepath.Walk(b.Dir(), func(_ string, info fs.FileInfo, err error) error {
+	testutil.Must(t, filepath.Walk(b.Dir(), func(_ string, info fs.FileInfo, err error) error {
 		if err == nil { // a temporary file may have been renamed
 			used += info.Sys().(*syscall.Stat_t).Blocks * 512
 		}
@@ -166,11 +159,11 @@ func TestStoreIsSmallAndTakesTheLargestMessage(t *testing.T) {
 
 func hasRoute(t *testing.T, b *Broker, topic string) bool {
 	conn, err := client.Dial(b.NameServer(), wire.EncodingJSON, time.Minute)
-	must(t, err)
+	testutil.Must(t, err)
 	defer conn.Close()
 	request := client.Request{Code: wire.RequestGetRouteInfoByTopic, Header: wire.GetRouteInfoRequestHeader{Topic: topic}}
 	r, err := conn.Do(request, time.Minute)
-	must(t, err)
+	testutil.Must(t, err)
 	return r.Code == 0
 }
 
@@ -180,10 +173,10 @@ func TestClusterAndMetricsNameTheRelease(t *testing.T) {
 	expect(t, b, "cluster", " peregrine-"+release+" ")
 	expect(t, b, "cluster --json", `"`+release+`"`)
 	response, err := http.Get(b.ConsoleURL() + "metrics")
-	must(t, err)
+	testutil.Must(t, err)
 	defer response.Body.Close()
 	page, err := io.ReadAll(response.Body)
-	must(t, err)
+	testutil.Must(t, err)
 	testutil.Contains(t, "the metrics", string(page), `peregrine_build_info{version="`+release+`"} 1`)
 }
 
@@ -217,10 +210,10 @@ func BenchmarkStart(b *testing.B) {
 	var closing time.Duration
 	for b.Loop() {
 		broker, err := Start(Options{})
-		must(b, err)
+		testutil.Must(b, err)
 		b.StopTimer()
 		began := time.Now()
-		must(b, broker.Close())
+		testutil.Must(b, broker.Close())
 		closing += time.Since(began)
 		b.StartTimer()
 	}

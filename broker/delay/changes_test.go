@@ -9,6 +9,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -33,7 +34,7 @@ func TestMessageOfDeletedTopicIsDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := start(t, faultfs.New(), options{})
 		b.send(1, "old")
-		must(t, b.store.DeleteTopic("T")) // it has no queue yet
+		testutil.Must(t, b.store.DeleteTopic("T")) // it has no queue yet
 		b.send(1, "new")
 		b.expect(2*time.Second, 1, "[new]")
 		b.expectAfterKill(options{}, 1, "[new]")
@@ -97,10 +98,10 @@ func TestTagHashInPlaceOfDeliveryTime(t *testing.T) {
 		b.send(3, "b")
 		b.stop()
 		f, err := disk.OpenFile(root+"/consumequeue/"+message.ScheduleTopic+"/2/00000000000000000000", os.O_RDWR, 0)
-		must(t, err)
+		testutil.Must(t, err)
 		_, err = f.WriteAt([]byte{0, 0, 0, 0, 0, 0x27, 0xa8, 0x07}, 12)
-		must(t, err)
-		must(t, f.Close())
+		testutil.Must(t, err)
+		testutil.Must(t, f.Close())
 		b = start(t, disk, options{})
 		defer b.stop()
 		b.expect(9*time.Second, 3, "[]")

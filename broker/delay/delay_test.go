@@ -140,14 +140,14 @@ func TestStoredOffsetsOutsideOfTheQueueAreCorrected(t *testing.T) {
 		}
 		time.Sleep(11 * time.Second)
 		b.stop()
-		must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(`{"offsetTable":{2:-5,3:1000000000}}`), false))
+		testutil.Must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(`{"offsetTable":{2:-5,3:1000000000}}`), false))
 		b = start(t, disk, options{})
 		defer b.stop()
 		b.send(2, "new")
 		b.send(3, "new")
 		time.Sleep(10*time.Second + 100*time.Millisecond)
 		text, err := sysio.ReadFile(disk, stateFile)
-		must(t, err)
+		testutil.Must(t, err)
 		if l, _, err := parse(text); err != nil || l.OffsetTable[2] != 4 || l.OffsetTable[3] < 3 || l.OffsetTable[3] > 4 {
 			t.Errorf("after one interval the file contains %s", text)
 		}
@@ -321,7 +321,7 @@ func TestOffsetBeforeTheQueueIsALossOnlyAfterACleanStop(t *testing.T) {
 				disk = b.kill(disk.Kill)
 			}
 			b.stop()
-			must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(c.file), false))
+			testutil.Must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(c.file), false))
 
 			b = start(t, disk, o)
 			defer b.stop()
@@ -409,13 +409,13 @@ func TestCrashDeliversNothingTwiceAndLosesNothing(t *testing.T) {
 				for offset := q.Min(); offset < q.Max(); offset++ {
 					var unit [1]store.Unit
 					_, err := q.ReadUnits(unit[:], offset)
-					must(t, err)
+					testutil.Must(t, err)
 					if unit[0].IsPreBlank() {
 						continue // the power cut corrupted its record
 					}
 					var v message.View
 					_, err = b.store.ReadRecord(nil, unit[0].Phy, &v)
-					must(t, err)
+					testutil.Must(t, err)
 					want = append(want, string(v.Body))
 				}
 				got, _ := b.arrived(level + 1)
@@ -460,22 +460,22 @@ func TestApacheFilesLoadAndKeepWhatIsUnknown(t *testing.T) {
 	for version, want := range map[string]map[int]message.QueueOffset{"5.5.0": {1: 8, 2: 1, 17: 0, 18: 0}, "4.9.4": {1: 8, 2: 1}} {
 		synctest.Test(t, func(t *testing.T) {
 			text, err := sysio.ReadFile(sysio.OS{}, "testdata/delayOffset-"+version+".json")
-			must(t, err)
+			testutil.Must(t, err)
 			l, extra, err := parse(text)
 			if err != nil || fmt.Sprint(l.OffsetTable) != fmt.Sprint(want) || l.LogPosition != nil || len(extra) != 0 {
 				t.Fatalf("%s: %+v, %v", version, l, err)
 			}
 			disk := faultfs.New()
-			must(t, disk.MkdirAll(root+"/config", 0o755))
-			must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(`{"newer":[1],"offsetTable":{9:4,1:0}}`), false))
+			testutil.Must(t, disk.MkdirAll(root+"/config", 0o755))
+			testutil.Must(t, sysio.AtomicWriteFile(disk, stateFile, []byte(`{"newer":[1],"offsetTable":{9:4,1:0}}`), false))
 			b := start(t, disk, options{})
 			b.send(1, "m")
 			time.Sleep(2 * time.Second)
 			b.stop()
 			text, err = sysio.ReadFile(disk, stateFile)
-			must(t, err)
+			testutil.Must(t, err)
 			l, extra, err = parse(text)
-			must(t, err)
+			testutil.Must(t, err)
 			testutil.Equal(t, "offset of level 9", l.OffsetTable[9], 4)
 			testutil.Equal(t, "offset of level 1", l.OffsetTable[1], 1)
 			testutil.Contains(t, "the unknown field", string(extra["newer"]), "1")
@@ -521,7 +521,7 @@ func TestNoArrivalIsLost(t *testing.T) {
 func FuzzDelayOffsetFile(f *testing.F) {
 	for _, name := range []string{"delayOffset-5.5.0.json", "delayOffset-4.9.4.json"} {
 		text, err := sysio.ReadFile(sysio.OS{}, "testdata/"+name)
-		must(f, err)
+		testutil.Must(f, err)
 		f.Add(text)
 	}
 	f.Add([]byte(`{"offsetTable":{"1":8},"peregrineLogPosition":77,"x":{}}`))
@@ -548,7 +548,7 @@ func TestLostExtFilesMakeNothingEarly(t *testing.T) {
 				synctest.Wait()
 				b.stop()
 				if lost {
-					must(t, disk.Remove(root+"/consumequeue_ext/"+message.ScheduleTopic+"/2/00000000000000000000"))
+					testutil.Must(t, disk.Remove(root+"/consumequeue_ext/"+message.ScheduleTopic+"/2/00000000000000000000"))
 				}
 				b = start(t, disk, options{ext: true})
 				defer b.stop()

@@ -68,9 +68,9 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	cfg.FileReservedTime, cfg.DeleteFileBatchMax, cfg.CleanResourceInterval = 1, 10, 10_000
 	var err error
 	b.store, err = store.Open(store.Options{FS: disk, Config: cfg, Now: b.now})
-	must(t, err)
-	must(t, disk.MkdirAll(root+"/config", 0o755))
-	must(t, disk.SyncDir(root))
+	testutil.Must(t, err)
+	testutil.Must(t, disk.MkdirAll(root+"/config", 0o755))
+	testutil.Must(t, disk.SyncDir(root))
 	if o.levels == "" {
 		o.levels = "1s 5s 10s 2h"
 	}
@@ -79,16 +79,16 @@ func start(t *testing.T, disk *faultfs.FS, o options) *fixture {
 	cfg.FlushIntervalConsumeQueue, cfg.FlushConsumeQueueLeastPages, cfg.FlushConsumeQueueThoroughInterval = 1000, 2, 60_000
 	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
-	must(t, err)
+	testutil.Must(t, err)
 	b.service, err = Open(Options{FS: disk, Path: stateFile, Store: b.store, Appender: b, Levels: b.engine.DelayLevels(),
 		ReadQueues:      func([]byte) int32 { return o.readQueues },
 		Journal:         statelog.CommitLog{Store: b.store, Engine: b.engine, Config: func() *config.Config { return cfg }},
 		IsSkipped:       func([]byte, message.QueueID, message.QueueOffset) bool { return false },
 		PersistInterval: 10 * time.Second,
 		VersionStep:     2, Logger: b.log.Logger(), Now: b.now, Crashed: !b.store.Recovery().Clean})
-	must(t, err)
-	must(t, b.engine.Start())
-	must(t, b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(timeout)))
+	testutil.Must(t, err)
+	testutil.Must(t, b.engine.Start())
+	testutil.Must(t, b.engine.WaitDispatched(b.store.Confirmed(), time.Now().Add(timeout)))
 	b.service.Recover()
 	if o.slave {
 		b.service.Follow()
@@ -135,7 +135,7 @@ func (b *fixture) send(level int32, body string) store.Message {
 	Divert(b.service.Levels(), &m.Record, level, &p, nil)
 	batch := []store.Message{m}
 	b.append(batch)
-	must(b.t, batch[0].Err)
+	testutil.Must(b.t, batch[0].Err)
 	return batch[0]
 }
 
@@ -147,13 +147,13 @@ func (b *fixture) arrived(queue message.QueueID) (bodies []string, stored []mess
 	for offset := q.Min(); offset < q.Max(); offset++ {
 		var unit [1]store.Unit
 		_, err := q.ReadUnits(unit[:], offset)
-		must(b.t, err)
+		testutil.Must(b.t, err)
 		if unit[0].IsPreBlank() {
 			continue
 		}
 		var v message.View
 		_, err = b.store.ReadRecord(nil, unit[0].Phy, &v)
-		must(b.t, err)
+		testutil.Must(b.t, err)
 		bodies, stored = append(bodies, string(v.Body)), append(stored, v.StoreTimestamp)
 	}
 	return bodies, stored
@@ -167,9 +167,9 @@ func (b *fixture) stop() {
 	}
 	b.ended = true
 	b.service.Stop()
-	must(b.t, b.engine.Stop(time.Now().Add(timeout)))
-	must(b.t, b.service.Persist())
-	must(b.t, b.store.Close(true))
+	testutil.Must(b.t, b.engine.Stop(time.Now().Add(timeout)))
+	testutil.Must(b.t, b.service.Persist())
+	testutil.Must(b.t, b.store.Close(true))
 }
 
 // kill returns a crash image of the disk and then stops the goroutines.

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 // If delayOffset.json or its latest version is lost, the delivered messages are found in the log.
@@ -51,7 +52,7 @@ func TestLostFileDeliversNothingTwice(t *testing.T) {
 			}
 			time.Sleep(time.Minute)
 			b.stop()
-			must(t, c.lose(disk))
+			testutil.Must(t, c.lose(disk))
 			b = start(t, disk, options{})
 			defer b.stop()
 			b.send(1, "20")
@@ -79,17 +80,17 @@ func TestNothingIsWrittenBeforeAllIsCounted(t *testing.T) {
 		defer b.stop()
 		synctest.Wait()
 		before, err := sysio.ReadFile(disk, stateFile)
-		must(t, err)
+		testutil.Must(t, err)
 		opts := b.service.opts
 		opts.Crashed = true
 		next, err := Open(opts)
-		must(t, err)
+		testutil.Must(t, err)
 		b.send(1, "m")
 		time.Sleep(3 * time.Second)
 		if got, _ := b.arrived(1); len(got) != 1 {
 			t.Fatalf("delivered %v", got)
 		}
-		must(t, next.Persist()) // like a shutdown during startup
+		testutil.Must(t, next.Persist()) // like a shutdown during startup
 		if got, err := sysio.ReadFile(disk, stateFile); err != nil || string(got) != string(before) {
 			t.Errorf("written too early: %s, %v", got, err)
 		}

@@ -17,7 +17,7 @@ import (
 
 func TestLevelsMatchApache(t *testing.T) {
 	data, err := os.ReadFile("testdata/delay-level.json")
-	must(t, err)
+	testutil.Must(t, err)
 	var file struct {
 		Entries []struct {
 			MessageDelayLevel string
@@ -27,7 +27,7 @@ func TestLevelsMatchApache(t *testing.T) {
 			Due               map[string]int64 `json:"deliverTimestampOfStore1700000000000"`
 		}
 	}
-	must(t, json.Unmarshal(data, &file))
+	testutil.Must(t, json.Unmarshal(data, &file))
 	for _, e := range file.Entries {
 		delays, err := config.ParseDelayLevels(e.MessageDelayLevel)
 		if (err == nil) != e.Parsed {
@@ -42,7 +42,7 @@ func TestLevelsMatchApache(t *testing.T) {
 		}
 		for text, want := range e.Due {
 			level, err := strconv.Atoi(text)
-			must(t, err)
+			testutil.Must(t, err)
 			if got := levels.DueTime(int32(level), 1700000000000); int64(got) != want {
 				t.Errorf("%q, level %d: %d, want %d", e.MessageDelayLevel, level, got, want)
 			}
@@ -86,7 +86,7 @@ func goldenRecords(t *testing.T, name string, visit func(v *message.View)) {
 func defaultLevels(t testing.TB) dispatch.DelayLevels {
 	t.Helper()
 	delays, err := config.ParseDelayLevels("1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h")
-	must(t, err)
+	testutil.Must(t, err)
 	return dispatch.DelayLevels(delays)
 }
 
@@ -178,12 +178,5 @@ func TestTagsOfTheScheduleTopicAreDueTimes(t *testing.T) {
 		if got := levels.TagsCode(&message.View{Properties: []byte(text), StoreTimestamp: 3000}); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
 		}
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

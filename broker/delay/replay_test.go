@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/state/statelog"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
 
@@ -35,7 +36,7 @@ func TestSlaveCountsTheCopiesInItsLog(t *testing.T) {
 		"Apache RocketMQ skips a message": {func(b *fixture, sent []store.Message) {
 			copied := b.copyOf(sent[1], 0)
 			time.Sleep(2 * time.Second)
-			must(b.t, b.service.Mirror([]byte(`{"offsetTable":{1:1}}`), copied.PhyOffset))
+			testutil.Must(b.t, b.service.Mirror([]byte(`{"offsetTable":{1:1}}`), copied.PhyOffset))
 		}, 1, "[b c]"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -78,7 +79,7 @@ func TestCopyAfterAHolePassesNoOtherMessage(t *testing.T) {
 		synctest.Wait()
 		var err error
 		b.service, err = Open(o)
-		must(t, err)
+		testutil.Must(t, err)
 		b.service.Start()
 		b.expect(time.Second, 1, "[b a b]")
 	})

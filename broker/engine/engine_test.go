@@ -15,15 +15,9 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 // soon is a deadline on the virtual clock of synctest.
 func soon() time.Time { return time.Now().Add(time.Minute) }
@@ -34,12 +28,12 @@ func start(t *testing.T, disk sysio.FS, o Options, settings ...string) *Engine {
 	args := []string{"storePathRootDir=/data", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576", "mappedFileSizeConsumeQueue=4000",
 		"maxHashSlotNum=100", "maxIndexNum=1000"}
 	cfg, _, err := config.Load(append(args, settings...), func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	st, err := store.Open(store.Options{FS: disk, Config: cfg})
-	must(t, err)
+	testutil.Must(t, err)
 	e, err := New(st, cfg, o)
-	must(t, err)
-	must(t, e.Start())
+	testutil.Must(t, err)
+	testutil.Must(t, e.Start())
 	t.Cleanup(func() { _ = st.Close(e.Stop(soon()) == nil) })
 	return e
 }
@@ -59,7 +53,7 @@ func putWithoutWakeup(t *testing.T, e *Engine, topic, properties string) message
 		Topic: []byte(topic), Body: body, BodyCRC: message.BodyCRC(body), Properties: []byte(properties),
 	}}}
 	end := e.store.Append(batch)
-	must(t, batch[0].Err)
+	testutil.Must(t, batch[0].Err)
 	e.Gate().Appended(end)
 	return end
 }
@@ -81,17 +75,17 @@ func TestRestartProcessesEachRecordOnce(t *testing.T) {
 			const rounds = 3
 			for range rounds {
 				end := put(t, e, "T", "KEYS\x01running\x02")
-				must(t, gate.Wait(end, soon(), soon()))
-				must(t, e.WaitDispatched(end, soon()))
-				must(t, e.Stop(soon()))
+				testutil.Must(t, gate.Wait(end, soon(), soon()))
+				testutil.Must(t, e.WaitDispatched(end, soon()))
+				testutil.Must(t, e.Stop(soon()))
 				if gate.Acked() != end || e.Indexed() != end || !gate.Immediate() && acked.Load() != int64(end) {
 					t.Fatalf("%s: acked %d, notified %d, indexed %d, want %d", mode, gate.Acked(), acked.Load(), e.Indexed(), end)
 				}
 				end = put(t, e, "T", "KEYS\x01stopped\x02")
-				must(t, e.Start())
-				must(t, e.WaitDispatched(end, soon()))
+				testutil.Must(t, e.Start())
+				testutil.Must(t, e.WaitDispatched(end, soon()))
 			}
-			must(t, e.Stop(soon()))
+			testutil.Must(t, e.Stop(soon()))
 			queued, indexed := e.store.Queue("T", 0).Max(), e.store.Index().Stats().Items
 			if queued != 2*rounds || indexed != 2*rounds || announced.units.Load() != 2*rounds {
 				t.Errorf("%s: %d queued, %d indexed, %d announced, want %d", mode, queued, indexed, announced.units.Load(), 2*rounds)
@@ -142,7 +136,7 @@ func TestDeliveryTimesFollowTheConfiguration(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := start(t, faultfs.New(), Options{}, "messageDelayLevel=7m")
 		want := time.Now().Add(7 * time.Minute).UnixMilli()
-		must(t, e.WaitDispatched(put(t, e, message.ScheduleTopic, "DELAY\x011\x02"), soon()))
+		testutil.Must(t, e.WaitDispatched(put(t, e, message.ScheduleTopic, "DELAY\x011\x02"), soon()))
 		if u, err := e.store.Queue(message.ScheduleTopic, 0).UnitAt(0); err != nil || int64(u.Tags) != want {
 			t.Errorf("unit %+v, %v, want delivery time %d", u, err, want)
 		}

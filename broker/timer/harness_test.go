@@ -49,13 +49,6 @@ type delivery struct {
 	at    message.Millis
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // scenario runs test with a started fixture.
 func scenario(t *testing.T, test func(t *testing.T, b *fixture)) {
 	synctest.Test(t, func(t *testing.T) {
@@ -73,22 +66,22 @@ func (b *fixture) start() {
 	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=262144",
 		"mappedFileSizeConsumeQueue=20000", "maxMessageSize=131072", "messageIndexEnable=false", "fileReservedTime=0",
 		"deleteCommitLogFilesInterval=1"}, func(string) string { return "" }, os.ReadFile)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	b.store, err = store.Open(store.Options{FS: b.disk, Config: cfg, Now: b.now})
-	must(b.t, err)
-	must(b.t, b.disk.MkdirAll(root+"/config", 0o755))
+	testutil.Must(b.t, err)
+	testutil.Must(b.t, b.disk.MkdirAll(root+"/config", 0o755))
 	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	b.engine, err = engine.New(b.store, cfg, engine.Options{Announcer: b})
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	b.Service, err = Open(Options{FS: b.disk, Root: root, Store: b.store, Appender: b, Logger: b.log.Logger(), Now: b.now,
 		Journal:    journal{statelog.CommitLog{Store: b.store, Engine: b.engine, Config: func() *config.Config { return cfg }}, b},
 		ReadQueues: func([]byte) int32 { return b.readQueues.Load() },
 		SetSpace:   func(used, limit int64) { b.refusing.Store(used > limit) }, MemtableBytes: 8 << 10})
-	must(b.t, err)
-	must(b.t, b.engine.Start())
-	must(b.t, b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}))
+	testutil.Must(b.t, err)
+	testutil.Must(b.t, b.engine.Start())
+	testutil.Must(b.t, b.engine.WaitDispatched(b.store.Confirmed(), time.Time{}))
 	_, err = b.Recover()
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	if b.asSlave {
 		b.Follow()
 	} else {
@@ -99,9 +92,9 @@ func (b *fixture) start() {
 func (b *fixture) stop() {
 	b.t.Helper()
 	b.Stop()
-	must(b.t, b.Close())
-	must(b.t, b.engine.Stop(time.Now().Add(time.Hour)))
-	must(b.t, b.store.Close(true))
+	testutil.Must(b.t, b.Close())
+	testutil.Must(b.t, b.engine.Stop(time.Now().Add(time.Hour)))
+	testutil.Must(b.t, b.store.Close(true))
 }
 
 // restart stops cleanly, calls between, and starts again.
@@ -161,7 +154,7 @@ func (b *fixture) put(r message.Record) {
 	b.t.Helper()
 	batch := []store.Message{{Record: r}}
 	_, _ = b.Append(batch)
-	must(b.t, batch[0].Err)
+	testutil.Must(b.t, batch[0].Err)
 }
 
 func record(topic string, size int) message.Record {

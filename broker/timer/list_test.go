@@ -4,6 +4,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
 func TestListHasWhatWillBeDelivered(t *testing.T) {
@@ -13,7 +15,7 @@ func TestListHasWhatWillBeDelivered(t *testing.T) {
 			t.Helper()
 			b.sleep(time.Second)
 			list, err := b.List(t.Context(), count, key, func([]byte) bool { return true })
-			must(t, err)
+			testutil.Must(t, err)
 			var ids []string
 			for _, m := range list.Messages {
 				ids = append(ids, m.ID)

@@ -6,15 +6,16 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 // deliverAsMaster appends the delivery of a record of the timer queue.
 func (b *fixture) deliverAsMaster(offset message.QueueOffset, sysFlag int32) {
 	var v message.View
 	u, err := b.queue().UnitAt(offset)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	_, err = b.store.ReadRecord(nil, u.Phy, &v)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	r, _ := delay.Restore(&v)
 	r.Properties = append([]byte(string(nameDequeue)+"\x011\x02"), r.Properties...)
 	r.PreparedTransactionOffset = u.Phy

@@ -129,13 +129,13 @@ func TestFullDisk(t *testing.T) {
 func TestCheckpointWaitsForTheLog(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
 		b.send("T", "a", time.Second, 1)
-		must(t, b.opts.Journal.Sync(b.store.Wrote()))
+		testutil.Must(t, b.opts.Journal.Sync(b.store.Wrote()))
 		b.sleep(2 * time.Second)
 		b.Stop()
 		if b.store.Flushed() == b.store.Wrote() {
 			t.Fatal("the delivery is already synced")
 		}
-		if must(t, b.follower.Save()); b.store.Flushed() < b.store.Wrote() {
+		if testutil.Must(t, b.follower.Save()); b.store.Flushed() < b.store.Wrote() {
 			t.Error("the checkpoint is ahead of the log")
 		}
 	})
@@ -199,11 +199,11 @@ func TestDeletedTopicAndShrunkenQueues(t *testing.T) {
 	scenario(t, func(t *testing.T, b *fixture) {
 		b.send("Deleted", "old", time.Minute, 1)
 		b.sleep(2 * checkpointInterval)
-		must(t, b.store.DeleteTopic("Deleted"))
+		testutil.Must(t, b.store.DeleteTopic("Deleted"))
 		b.send("Deleted", "new", time.Minute, 1)
 		b.sleep(2 * checkpointInterval)
 		b.expireLog()
-		must(t, b.store.DeleteTopic("Other")) // this drops expired tombstones
+		testutil.Must(t, b.store.DeleteTopic("Other")) // this drops expired tombstones
 		b.restart(func() { b.readQueues.Store(2) })
 		b.sleep(time.Minute)
 		if b.expect("new"); b.store.MinPhy() == 0 || b.delivered()[0].queue != 1 || b.Stats().Undeliverable != 1 {
@@ -236,39 +236,39 @@ func TestDamagedFiles(t *testing.T) {
 		return func(b *fixture) {
 			paths, _ := b.runFiles()
 			data, err := sysio.ReadFile(b.disk, paths[0])
-			must(b.t, err)
+			testutil.Must(b.t, err)
 			data[at] ^= 1
-			must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], data, false))
+			testutil.Must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], data, false))
 		}
 	}
 	change := func(edit func([]byte) []byte) func(*fixture) {
 		return func(b *fixture) {
 			data, err := sysio.ReadFile(b.disk, timerDir+"/"+stateName)
-			must(b.t, err)
-			must(b.t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, edit(data), false))
+			testutil.Must(b.t, err)
+			testutil.Must(b.t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, edit(data), false))
 		}
 	}
 	replaceRun := func(content []byte) func(*fixture) {
 		return func(b *fixture) {
 			paths, _ := b.runFiles()
-			if must(b.t, b.disk.Remove(paths[0])); content != nil {
-				must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], content, false))
+			if testutil.Must(b.t, b.disk.Remove(paths[0])); content != nil {
+				testutil.Must(b.t, sysio.AtomicWriteFile(b.disk, paths[0], content, false))
 			}
 		}
 	}
 	removeAll := func(b *fixture, dirs ...string) {
 		for _, dir := range dirs {
 			files, err := b.disk.ReadDir(dir)
-			must(b.t, err)
+			testutil.Must(b.t, err)
 			for _, f := range files {
-				must(b.t, b.disk.Remove(dir+"/"+f.Name))
+				testutil.Must(b.t, b.disk.Remove(dir+"/"+f.Name))
 			}
 		}
 	}
 	removeLog := func(b *fixture) {
 		removeAll(b, root+"/commitlog", root+"/consumequeue/"+message.TimerTopic+"/0", root+"/consumequeue/T/3")
-		must(b.t, b.disk.Remove(root+"/checkpoint"))
-		must(b.t, b.disk.Remove(root+"/peregrine.state"))
+		testutil.Must(b.t, b.disk.Remove(root+"/checkpoint"))
+		testutil.Must(b.t, b.disk.Remove(root+"/peregrine.state"))
 	}
 	for name, c := range map[string]struct {
 		damage       func(*fixture)
@@ -315,7 +315,7 @@ func TestMissingRunRepeatsNothing(t *testing.T) {
 		b.sleep(2 * time.Minute)
 		b.restart(func() {
 			paths, _ := b.runFiles()
-			must(t, b.disk.Remove(paths[0]))
+			testutil.Must(t, b.disk.Remove(paths[0]))
 		})
 		b.kill()
 		b.sleep(2 * time.Hour)
@@ -373,8 +373,8 @@ func TestTakeOverTwice(t *testing.T) {
 		start := b.now()
 		apacheStopped := func(readTime message.Millis, next message.QueueOffset) func() {
 			return func() {
-				must(t, sysio.AtomicWriteFile(b.disk, b.apacheDir().CheckpointPath(), apachetimer.AppendCheckpoint(nil, readTime, next),
-					false))
+				testutil.Must(t, sysio.AtomicWriteFile(b.disk, b.apacheDir().CheckpointPath(),
+					apachetimer.AppendCheckpoint(nil, readTime, next), false))
 			}
 		}
 		b.Stop()
@@ -415,11 +415,11 @@ func TestHandOver(t *testing.T) {
 		recalledLater := b.send("T", "recalledLater", time.Hour, 1)
 		b.sleep(2 * checkpointInterval)
 		b.expireLog()
-		must(t, sysio.AtomicWriteFile(b.disk, root+"/timerwheel", []byte("stale"), false))
+		testutil.Must(t, sysio.AtomicWriteFile(b.disk, root+"/timerwheel", []byte("stale"), false))
 		b.Stop()
-		must(t, b.HandOver())
+		testutil.Must(t, b.HandOver())
 		check, err := sysio.ReadFile(b.disk, b.apacheDir().CheckpointPath())
-		must(t, err)
+		testutil.Must(t, err)
 		_, stale := b.disk.Stat(root + "/timerwheel")
 		if paths, _ := b.runFiles(); len(paths) > 0 || stale == nil || binary.BigEndian.Uint64(check[16:]) != 5 || b.queue().Next() != 8 {
 			t.Errorf("runs %v, wheel: %v, checkpoint %x, queue end %d", paths, stale, check[:56], b.queue().Next())
@@ -451,7 +451,7 @@ func TestInterruptedHandOver(t *testing.T) {
 				images = append(images, disk.Kill(), disk.PowerCut(nil))
 			}
 		})
-		must(t, b.HandOver())
+		testutil.Must(t, b.HandOver())
 		disk.Observe(nil)
 		synctest.Wait()
 		for _, image := range images {
@@ -508,12 +508,12 @@ func FuzzRun(f *testing.F) {
 		n := 0
 		for ; r.remaining() > 0; n++ {
 			e, err := r.peek()
-			must(t, err)
+			testutil.Must(t, err)
 			if e == nil {
 				break
 			}
 			_, _ = e.key().topic(), e.key().cancels(k)
-			must(t, r.read(make([]byte, e.recordBytes()), int64(e.headBytes())))
+			testutil.Must(t, r.read(make([]byte, e.recordBytes()), int64(e.headBytes())))
 			r.next()
 		}
 		if n == 0 {
@@ -528,7 +528,9 @@ func FuzzState(f *testing.F) {
 		scenario(t, func(t *testing.T, b *fixture) {
 			b.send("T", "a", time.Second, 1)
 			b.sleep(time.Millisecond)
-			b.restart(func() { must(t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, withChecksum(data), false)) })
+			b.restart(func() {
+				testutil.Must(t, sysio.AtomicWriteFile(b.disk, timerDir+"/"+stateName, withChecksum(data), false))
+			})
 			b.sleep(2 * time.Second)
 		})
 	})

@@ -16,12 +16,12 @@ import (
 // crash restarts with the first n records of the log and the given progress.
 func (b *fixture) crash(n int, half, op message.QueueOffset) {
 	records, now := b.appended[:n], b.clock
-	must(b.t, b.store.Close(true))
+	testutil.Must(b.t, b.store.Close(true))
 	b.fs, b.appended, b.durable, b.checks = faultfs.New(), nil, n, nil
 	b.open()
 	for _, r := range records {
 		b.clock = r.StoreTimestamp
-		must(b.t, b.Send(&store.Message{Record: r}, false))
+		testutil.Must(b.t, b.Send(&store.Message{Record: r}, false))
 	}
 	b.clock = now
 	b.table.Set(offsets.TransactionGroup, string(halfTopic), 0, half)
@@ -123,11 +123,11 @@ func TestPowerCutKeepsNoOpMessageWithoutItsCommit(t *testing.T) {
 			if name == "discarded" {
 				b.rounds(3)
 			}
-			must(t, b.Durable(0))
+			testutil.Must(t, b.Durable(0))
 			b.mustEnd(at, commit)
 			switch name {
 			case "op writer":
-				must(t, b.flushOps())
+				testutil.Must(t, b.flushOps())
 			case "rollback of another":
 				b.mustEnd(other, rollback)
 			}

@@ -5,6 +5,8 @@ import (
 	"io"
 	"io/fs"
 	"os"
+
+	"peregrine/internal/testutil"
 )
 
 // sysioRead reads a file from the fixture's disk.
@@ -15,7 +17,7 @@ func sysioRead(b *fixture, path string) ([]byte, error) {
 	}
 	defer f.Close()
 	size, err := f.Size()
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	data := make([]byte, size)
 	if _, err := f.ReadAt(data, 0); err != nil && err != io.EOF {
 		b.t.Fatal(err)
@@ -26,16 +28,16 @@ func sysioRead(b *fixture, path string) ([]byte, error) {
 // sysioWrite restores the result of sysioRead.
 func sysioWrite(b *fixture, path string, data []byte, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
-		must(b.t, b.fs.Remove(path))
+		testutil.Must(b.t, b.fs.Remove(path))
 		if err := b.fs.Remove(path + ".bak"); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			b.t.Fatal(err)
 		}
 		return
 	}
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	f, err := b.fs.OpenFile(path, os.O_RDWR|os.O_TRUNC, 0o644)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	defer f.Close()
 	_, err = f.WriteAt(data, 0)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 }

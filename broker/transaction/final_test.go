@@ -83,7 +83,7 @@ func TestDiscardedTransactionIsDecidedOnce(t *testing.T) {
 func TestHalfMessagesOfADeletedTopicAreDropped(t *testing.T) {
 	b := newFixture(t, defaults())
 	old := b.half("p", "old")
-	must(t, b.store.DeleteTopic("T"))
+	testutil.Must(t, b.store.DeleteTopic("T"))
 	b.mustEnd(b.half("p", "new"), commit)
 	if r := b.end("p", old, commit, false); r.Code != wire.ResponseTopicNotExist || len(b.rounds(2)) != 0 || b.bodies("T", 1) != "[new]" {
 		t.Errorf("%+v, visible %s", r, b.bodies("T", 1))
@@ -120,7 +120,7 @@ func TestTopicDeletionWaitsForACommit(t *testing.T) {
 		return nil
 	}
 	b.mustEnd(at, commit)
-	if must(t, <-deleted); b.bodies("T", 1) != "[]" {
+	if testutil.Must(t, <-deleted); b.bodies("T", 1) != "[]" {
 		t.Error("the message outlived its topic")
 	}
 }
@@ -136,7 +136,7 @@ func TestTopicDeletionWaitsForTheCopyOfACheck(t *testing.T) {
 		return nil
 	}
 	b.rounds(1)
-	must(t, <-deleted)
+	testutil.Must(t, <-deleted)
 	for _, v := range b.read("RMQ_SYS_TRANS_HALF_TOPIC", 0) {
 		if !b.store.TopicDeletedAfter("T", v.PhyOffset) {
 			t.Errorf("the half message at %d is newer than the deletion", v.PhyOffset)

@@ -110,7 +110,7 @@ func reencoded(v *message.View) []byte {
 func TestChecksMatchApache(t *testing.T) {
 	for _, name := range []string{"frames-java-5.5.0.jsonl", "frames-java-4.9.4.jsonl", "frames-go-2.1.2.jsonl"} {
 		data, err := os.ReadFile(filepath.Join("..", "..", "wire", "testdata", "frames", name))
-		must(t, err)
+		testutil.Must(t, err)
 		found := 0
 		for line := range bytes.Lines(data) {
 			var f struct {
@@ -118,20 +118,20 @@ func TestChecksMatchApache(t *testing.T) {
 				Kind string
 				Hex  string
 			}
-			must(t, json.Unmarshal(line, &f))
+			testutil.Must(t, json.Unmarshal(line, &f))
 			if f.Code != 39 {
 				continue
 			}
 			found++
 			frame, err := hex.DecodeString(f.Hex)
-			must(t, err)
+			testutil.Must(t, err)
 			var d wire.Decoder
 			var cmd wire.Command
-			must(t, d.Decode(frame[4:], &cmd))
+			testutil.Must(t, d.Decode(frame[4:], &cmd))
 			var want wire.CheckTransactionStateRequestHeader
-			must(t, wire.DecodeHeader(&cmd, &want))
+			testutil.Must(t, wire.DecodeHeader(&cmd, &want))
 			var asked half
-			must(t, message.ParseView(cmd.Body, &asked.View))
+			testutil.Must(t, message.ParseView(cmd.Body, &asked.View))
 			copied := asked.View.Record()
 			copied.Topic, copied.QueueID = halfTopic, 0
 			copied.QueueOffset, copied.PhyOffset, copied.StoreHost = asked.QueueOffset, asked.PhyOffset, asked.StoreHost

@@ -21,6 +21,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -58,39 +59,32 @@ type check struct {
 	conn   clients.ConnID
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func newFixture(t *testing.T, settings Settings) *fixture {
 	t.Helper()
 	cfg, _, err := config.Load([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1",
 		"mappedFileSizeCommitLog=1048576",
 		"mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=100", "maxIndexNum=1000"}, func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	cfg.Resolve(config.ThisMachine())
 	b := &fixture{t: t, fs: faultfs.New(), cfg: cfg, clock: 1_700_000_000_000, settings: settings, online: map[string]int{"p": 1},
 		dead: map[clients.ConnID]bool{}}
 	b.usage, err = owners.OpenUsage(statelogtest.New(t), statefile.New(b.fs, "usage.json", slog.New(slog.DiscardHandler)), b.now)
-	must(t, err)
+	testutil.Must(t, err)
 	b.open()
-	t.Cleanup(func() { must(t, b.store.Close(true)) })
+	t.Cleanup(func() { testutil.Must(t, b.store.Close(true)) })
 	return b
 }
 
 func (b *fixture) open() {
 	t := b.t
 	st, err := store.Open(store.Options{FS: b.fs, Config: b.cfg, Now: b.now})
-	must(t, err)
+	testutil.Must(t, err)
 	b.store = st
-	must(t, b.fs.MkdirAll("data/config", 0o755))
+	testutil.Must(t, b.fs.MkdirAll("data/config", 0o755))
 	quiet := slog.New(slog.DiscardHandler)
 	b.table, err = offsets.Open(offsets.Options{FS: b.fs, Path: "data/config/consumerOffset.json", Log: statelogtest.New(b.t),
 		Logger: quiet, Now: b.now})
-	must(t, err)
+	testutil.Must(t, err)
 	b.Service = New(Options{Settings: b.settings, Store: st, Log: b, Progress: b.table, Producers: b,
 		Accounts:     NewAccounts(b.usage, budget.Limited(openMax*chargeBytes)),
 		CaughtUp:     func(message.PhyOffset, time.Time) error { return nil },
@@ -104,10 +98,10 @@ func (b *fixture) open() {
 // first.
 func (b *fixture) restart(clean bool) {
 	if clean {
-		must(b.t, b.flushOps())
-		must(b.t, b.table.Persist())
+		testutil.Must(b.t, b.flushOps())
+		testutil.Must(b.t, b.table.Persist())
 	}
-	must(b.t, b.store.Close(true))
+	testutil.Must(b.t, b.store.Close(true))
 	b.open()
 }
 
@@ -129,7 +123,7 @@ func (b *fixture) Append(batch []store.Message) (message.PhyOffset, error) {
 		b.store.Append(batch[i : i+1])
 		if m.Err == nil {
 			b.appended = append(b.appended, m.Record)
-			must(b.t, b.store.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset,
+			testutil.Must(b.t, b.store.LookupQueue(m.Topic, m.QueueID).AppendUnits(m.QueueOffset,
 				[]store.Unit{{Phy: m.PhyOffset, Size: int32(m.Size())}}))
 		}
 	}
@@ -179,7 +173,7 @@ func (p producer) CheckTransaction(h *wire.CheckTransactionStateRequestHeader, r
 		return false
 	}
 	c := check{header: *h, conn: p.conn}
-	must(p.b.t, message.ParseView(bytes.Clone(record), &c.record))
+	testutil.Must(p.b.t, message.ParseView(bytes.Clone(record), &c.record))
 	p.b.checks = append(p.b.checks, c)
 	return true
 }
@@ -204,7 +198,7 @@ func (b *fixture) half(group, body string, more ...string) location {
 	m := store.Message{Record: message.Record{Topic: halfTopic, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body)),
 		Properties: properties, BornTimestamp: b.clock, Flag: 5,
 		BornHost: message.HostOf(netip.MustParseAddrPort("10.0.0.9:4000"))}}
-	must(b.t, b.Send(&m, false))
+	testutil.Must(b.t, b.Send(&m, false))
 	return location{m.QueueOffset, m.PhyOffset}
 }
 
@@ -248,10 +242,10 @@ func (b *fixture) read(topic string, id message.QueueID) (views []message.View) 
 	u := units{queue: q}
 	for at := q.Min(); at < q.Max(); at++ {
 		unit, err := u.at(at, q.Max())
-		must(b.t, err)
+		testutil.Must(b.t, err)
 		var v message.View
 		_, err = b.store.ReadRecord(nil, unit.Phy, &v)
-		must(b.t, err)
+		testutil.Must(b.t, err)
 		views = append(views, v)
 	}
 	return views

@@ -7,6 +7,7 @@ import (
 	"pgregory.net/rapid"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 // modelHalf is one transaction as its producer sees it.
@@ -77,7 +78,7 @@ func TestEachCommitIsSeenOnce(t *testing.T) {
 				b.Round()
 				response()
 			case step == 10:
-				must(t, b.flushOps())
+				testutil.Must(t, b.flushOps())
 			default:
 				clean := rapid.Bool().Draw(r, "clean")
 				b.restart(clean)

@@ -21,7 +21,7 @@ func TestEndRecordsMatchApache(t *testing.T) {
 	if r := b.end("p", three, 0, false); !r.None {
 		t.Errorf("the unknown state got a response: %+v", r)
 	}
-	must(t, b.flushOps())
+	testutil.Must(t, b.flushOps())
 	if got := b.bodies("T", 1); got != "[one four]" {
 		t.Errorf("visible: %s", got)
 	}
@@ -47,7 +47,7 @@ func TestEndErrorsMatchApache(t *testing.T) {
 	at := b.half("p", "x")
 	immune := b.half("p", "y", "CHECK_IMMUNITY_TIME_IN_SECONDS", "10")
 	plain := store.Message{Record: message.Record{Topic: []byte("T"), Body: []byte("z"), BodyCRC: message.BodyCRC([]byte("z"))}}
-	must(t, b.Send(&plain, false))
+	testutil.Must(t, b.Send(&plain, false))
 	b.clock += 10_001
 	for _, c := range []struct {
 		name, group string
@@ -143,9 +143,9 @@ func TestBadHalfMessagesDoNotBlockChecks(t *testing.T) {
 	b.half("p", "too long", "long", strings.Repeat("x", message.PropertiesBytesMax-200))
 	nowhere := store.Message{Record: message.Record{Topic: halfTopic, Body: []byte("n"), BodyCRC: message.BodyCRC([]byte("n")),
 		BornTimestamp: b.clock}}
-	must(t, b.Send(&nowhere, false))
+	testutil.Must(t, b.Send(&nowhere, false))
 	// no record begins there
-	must(t, b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).AppendUnits(5, []store.Unit{{Phy: nowhere.PhyOffset + 1, Size: 100}}))
+	testutil.Must(t, b.store.Queue("RMQ_SYS_TRANS_HALF_TOPIC", 0).AppendUnits(5, []store.Unit{{Phy: nowhere.PhyOffset + 1, Size: 100}}))
 	b.reject = func(m *store.Message) error {
 		if len(m.Properties) > message.PropertiesBytesMax-60 && string(m.Topic) == string(halfTopic) {
 			return store.ErrProperties

@@ -34,7 +34,7 @@ func TestTryCommitLeavesOtherCasesToEnd(t *testing.T) {
 		"other log offset":   func(_ *fixture, h *header) { h.CommitLogOffset++ },
 		"other queue offset": func(_ *fixture, h *header) { h.TranStateTableOffset = -1 },
 		"not in memory":      func(b *fixture, _ *header) { b.restart(true) },
-		"deleted topic":      func(b *fixture, _ *header) { must(b.t, b.store.DeleteTopic("T")) },
+		"deleted topic":      func(b *fixture, _ *header) { testutil.Must(b.t, b.store.DeleteTopic("T")) },
 		"failed append":      func(b *fixture, _ *header) { b.store.SetDispatchError(errors.New("stopped")) },
 		"own immunity": func(b *fixture, h *header) {
 			*h = *commitHeader(b.half("p", "b", message.PropertyCheckImmunitySeconds, "1"))

@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+
+	"peregrine/internal/testutil"
 )
 
 func (b *fixture) halfCount() int { return len(b.read(string(halfTopic), 0)) }
@@ -120,7 +122,7 @@ func TestOpEntryWaitsUntilItsCopyIsSynced(t *testing.T) {
 	}
 	b.syncErr = nil
 	b.Round()
-	must(t, b.flushOps())
+	testutil.Must(t, b.flushOps())
 	if ops := b.bodies(string(opTopic), 0); !strings.HasPrefix(ops, "[1,") {
 		t.Errorf("op entries %s after the sync", ops)
 	}

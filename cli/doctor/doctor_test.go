@@ -25,13 +25,6 @@ import (
 // noPorts keeps a test independent of what else listens on this machine.
 const noPorts = " --bind 127.0.0.1 --http off peregrine.grpcListen=off peregrine.namesrvListen=off --port 0 "
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // lines returns one "check verdict detail" line per finding. Every problem must come with a fix.
 func lines(t *testing.T, findings []finding) (text string) {
 	t.Helper()
@@ -59,7 +52,7 @@ func run(t *testing.T, args string) string {
 	var findings []finding
 	for line := range strings.Lines(stdout.String()) {
 		findings = append(findings, finding{})
-		must(t, json.Unmarshal([]byte(line), &findings[len(findings)-1]))
+		testutil.Must(t, json.Unmarshal([]byte(line), &findings[len(findings)-1]))
 	}
 	text := lines(t, findings)
 	if failed := strings.Contains(stdout.String(), `"verdict":"fail"`); failed != (code == exit.Failed) || stderr.Len() > 0 {
@@ -71,7 +64,7 @@ func run(t *testing.T, args string) string {
 // snapshot describes every file and directory under dir.
 func snapshot(t *testing.T, dir string) map[string]string {
 	all := map[string]string{}
-	must(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
+	testutil.Must(t, filepath.Walk(dir, func(path string, info fs.FileInfo, err error) error {
 		if err == nil {
 			content, _ := os.ReadFile(path) // nil for a directory
 			all[path] = fmt.Sprint(info.Mode(), info.ModTime(), sha256.Sum256(content))
@@ -103,14 +96,14 @@ func TestMigrationCheckModifiesNothing(t *testing.T) {
 			root := testutil.Unpack(t, "../../store/testdata/"+c.archive+".tar.gz", home)
 			t.Chdir(home)
 			t.Setenv("HOME", home)
-			must(t, os.WriteFile("broker.conf", []byte(c.conf), 0o644))
-			must(t, os.Remove(filepath.Join(root, "lock"))) // taking the lock would create it
+			testutil.Must(t, os.WriteFile("broker.conf", []byte(c.conf), 0o644))
+			testutil.Must(t, os.Remove(filepath.Join(root, "lock"))) // taking the lock would create it
 			if path := filepath.Join(root, c.extra); c.extra != "" {
-				must(t, os.MkdirAll(filepath.Dir(path), 0o755))
-				must(t, os.WriteFile(path, []byte("data"), 0o644))
+				testutil.Must(t, os.MkdirAll(filepath.Dir(path), 0o755))
+				testutil.Must(t, os.WriteFile(path, []byte("data"), 0o644))
 			}
 			for path := range snapshot(t, home) { // so that any write changes a time, however coarse the clock
-				must(t, os.Chtimes(path, time.Time{}, time.Unix(1e9, 0)))
+				testutil.Must(t, os.Chtimes(path, time.Time{}, time.Unix(1e9, 0)))
 			}
 			before := snapshot(t, home)
 			expect(t, run(t, "-c broker.conf"), c.want...)
@@ -130,7 +123,7 @@ func TestFirstStartIsEstimated(t *testing.T) {
 
 func TestStoreThatNeedsItsTier(t *testing.T) {
 	root := t.TempDir()
-	must(t, tiertest.MarkRestored(root))
+	testutil.Must(t, tiertest.MarkRestored(root))
 	expect(t, run(t, "--store "+root), "tier fail", "the store was restored")
 }
 
@@ -141,7 +134,7 @@ func TestNewMachine(t *testing.T) {
 	if left, _ := os.ReadDir(dir); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
 	}
-	must(t, os.WriteFile(dir+"/file", nil, 0o644))
+	testutil.Must(t, os.WriteFile(dir+"/file", nil, 0o644))
 	expect(t, run(t, "--store "+dir+"/file"), "store fail uid", "sync latency fail")
 }
 
@@ -156,10 +149,10 @@ func TestSecretsAreHidden(t *testing.T) {
 
 func TestStoreThatOthersCanEnter(t *testing.T) {
 	root := t.TempDir()
-	must(t, os.Mkdir(filepath.Join(root, "commitlog"), 0o700))
-	must(t, os.Chmod(filepath.Join(root, "commitlog"), 0o755))
+	testutil.Must(t, os.Mkdir(filepath.Join(root, "commitlog"), 0o700))
+	testutil.Must(t, os.Chmod(filepath.Join(root, "commitlog"), 0o755))
 	for mode, reported := range map[fs.FileMode]bool{0o750: false, 0o755: true} {
-		must(t, os.Chmod(root, mode))
+		testutil.Must(t, os.Chmod(root, mode))
 		if text := run(t, "-c "+os.DevNull+" --store "+root); strings.Contains(text, "permissions warn") != reported {
 			t.Errorf("mode %v:\n%s", mode, text)
 		}
@@ -168,7 +161,7 @@ func TestStoreThatOthersCanEnter(t *testing.T) {
 
 func TestNetwork(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	defer listener.Close()
 	go func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
@@ -186,7 +179,7 @@ func TestNetwork(t *testing.T) {
 	expect(t, run(t, base+" --bind 192.0.2.1 --advertise 127.0.0.1"), "ports fail", "advertised address fail")
 
 	lock, err := sysio.OS{}.Lock(filepath.Join(dir, "lock"))
-	must(t, err)
+	testutil.Must(t, err)
 	defer lock.Close()
 	expect(t, run(t, onPort), "as expected while a broker runs: "+addr, "a connection from here succeeds")
 	expect(t, run(t, onPort+" --advertise 127.0.0.1:1"), "a connection from here fails")
@@ -194,7 +187,7 @@ func TestNetwork(t *testing.T) {
 
 func newDoctor(t *testing.T, fsys sysio.FS, settings ...string) *doctor {
 	cfg, _, err := cmdline.Load(append(settings, "--store", t.TempDir()), func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	return &doctor{fs: fsys, cfg: cfg}
 }
 
@@ -220,9 +213,9 @@ func (failingFile) Datasync() error { return syscall.EIO }
 func TestDiskVerdicts(t *testing.T) {
 	for want, fsys := range map[string]disk{
 		"91 % used, 19 GiB free; a full disk deletes": {usedGiB: 181, freeGiB: 19},
-		"a full disk deletes consumed messages early":   {usedGiB: 43, freeGiB: 7},
-		"; sends would be rejected\n":                   {usedGiB: 47, freeGiB: 3},
-		"retention cannot delete the newest":            {usedGiB: 0, freeGiB: 2},
+		"a full disk deletes consumed messages early": {usedGiB: 43, freeGiB: 7},
+		"; sends would be rejected\n":                 {usedGiB: 47, freeGiB: 3},
+		"retention cannot delete the newest":          {usedGiB: 0, freeGiB: 2},
 	} {
 		d := newDoctor(t, fsys)
 		d.checkDisks(1 << 30)

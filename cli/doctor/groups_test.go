@@ -14,7 +14,7 @@ func TestGroupsThatWouldHoldTheLogAreNamed(t *testing.T) {
 	home := t.TempDir()
 	root := testutil.Unpack(t, "../../store/testdata/clean-5.5.0.tar.gz", home)
 	queues, err := filepath.Glob(root + "/consumequeue/*/0")
-	must(t, err)
+	testutil.Must(t, err)
 	var offsets []string
 	for _, queue := range queues {
 		for group, offset := range map[string]int{"behind": 0, "deleted": 0, "TOOLS_CONSUMER": 0, "done": 1_000_000} {
@@ -22,9 +22,9 @@ func TestGroupsThatWouldHoldTheLogAreNamed(t *testing.T) {
 		}
 	}
 	write := func(name, text string) {
-		must(t, os.WriteFile(filepath.Join(root, "config", name), []byte(text), 0o644))
+		testutil.Must(t, os.WriteFile(filepath.Join(root, "config", name), []byte(text), 0o644))
 	}
-	must(t, os.MkdirAll(root+"/config", 0o755))
+	testutil.Must(t, os.MkdirAll(root+"/config", 0o755))
 	write("consumerOffset.json", `{"offsetTable":{`+strings.Join(offsets, ",")+`}}`)
 	write("subscriptionGroup.json", `{"subscriptionGroupTable":{"behind":{},"done":{},"TOOLS_CONSUMER":{}}}`)
 

@@ -29,14 +29,14 @@ func TestKeyValueStores(t *testing.T) {
 
 	cfg := newDoctor(t, sysio.OS{}, settings("enableLmq=true", "storeType=defaultRocksDB")...).cfg
 	st, err := store.Open(store.Options{Config: cfg, KV: pebbledb.Open})
-	must(t, err)
+	testutil.Must(t, err)
 	queues, err := light.Open(light.Options{FS: sysio.OS{}, Config: cfg, Store: st, Logger: slog.New(slog.DiscardHandler)})
-	must(t, errors.Join(err, queues.Close(), st.Close(true)))
+	testutil.Must(t, errors.Join(err, queues.Close(), st.Close(true)))
 	expect(t, check(), "2 queues", "not in the form that storeType=default selects", "light message queues, which are not served")
 
 	manifests, _ := filepath.Glob(filepath.Join(light.Dir(root), "MANIFEST-*"))
 	for _, path := range manifests {
-		must(t, os.WriteFile(path, []byte("garbage"), 0o644))
+		testutil.Must(t, os.WriteFile(path, []byte("garbage"), 0o644))
 	}
 	expect(t, check("enableLmq=true", "storeType=defaultRocksDB"), "the key-value store is corrupt")
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // findingsOf returns the findings of one check for some settings, each with its fix.
@@ -62,8 +63,8 @@ func TestReplicationThatWouldDoLess(t *testing.T) {
 func TestKeysThatHaveChangedSinceRocketMQ4(t *testing.T) {
 	storeWith := func(dataVersion string) string {
 		root := t.TempDir()
-		must(t, os.Mkdir(root+"/config", 0o700))
-		must(t, os.WriteFile(root+"/config/topics.json", []byte(`{"dataVersion":`+dataVersion+`}`), 0o600))
+		testutil.Must(t, os.Mkdir(root+"/config", 0o700))
+		testutil.Must(t, os.WriteFile(root+"/config/topics.json", []byte(`{"dataVersion":`+dataVersion+`}`), 0o600))
 		return "storePathRootDir=" + root
 	}
 	four, five := storeWith(`{"counter":1}`), storeWith(`{"counter":1,"stateVersion":0}`)

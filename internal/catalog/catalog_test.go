@@ -6,20 +6,15 @@ import (
 	"fmt"
 	"reflect"
 	"testing"
-)
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+	"peregrine/internal/testutil"
+)
 
 // ofTwo returns a catalog with the members a and b.
 func ofTwo(t testing.TB) *Catalog {
 	c := New("id", "a")
-	must(t, c.change(Change{Broker: "a", Join: true}))
-	must(t, c.change(Change{Broker: "b", Join: true}))
+	testutil.Must(t, c.change(Change{Broker: "a", Join: true}))
+	testutil.Must(t, c.change(Change{Broker: "b", Join: true}))
 	return c
 }
 
@@ -36,9 +31,9 @@ func (c *Catalog) write(broker string, op Op, key Key, value string) error {
 
 func TestALateDeletionFailsEvenAfterAWriteThatChangedNothing(t *testing.T) {
 	c := ofTwo(t)
-	must(t, c.write("a", Put, "topic/T", "v"))
+	testutil.Must(t, c.write("a", Put, "topic/T", "v"))
 	late := Change{Broker: "a", ID: c.ID, Base: c.Version, Writes: []Write{{Op: Delete, Key: "group/G"}, {Op: Delete, Key: "topic/T"}}}
-	must(t, c.write("a", Hold, "topic/T", "v"))
+	testutil.Must(t, c.write("a", Hold, "topic/T", "v"))
 	if c.Changed != late.Base {
 		t.Error("the repetition would wake the readers")
 	}
@@ -49,14 +44,14 @@ func TestALateDeletionFailsEvenAfterAWriteThatChangedNothing(t *testing.T) {
 
 func TestATopicIsCreatedAgainOnlyWhenAllHaveDeletedIt(t *testing.T) {
 	c := ofTwo(t)
-	must(t, c.write("a", Delete, "topic/T", ""))
+	testutil.Must(t, c.write("a", Delete, "topic/T", ""))
 	deleted := c.Version
-	must(t, c.change(Change{Broker: "a", Applied: deleted}))
+	testutil.Must(t, c.change(Change{Broker: "a", Applied: deleted}))
 	if err := c.write("a", Put, "topic/T", "v"); !errors.Is(err, ErrConflict) {
 		t.Fatalf("got %v", err)
 	}
 	c.Leave("b")
-	must(t, c.write("a", Put, "topic/T", "v"))
+	testutil.Must(t, c.write("a", Put, "topic/T", "v"))
 	if item := c.Get("topic/T"); item.Deleted != deleted {
 		t.Errorf("the deletion is forgotten: %+v", item)
 	}
@@ -64,9 +59,9 @@ func TestATopicIsCreatedAgainOnlyWhenAllHaveDeletedIt(t *testing.T) {
 
 func TestADefinitionEndsWithItsLastHolder(t *testing.T) {
 	c := ofTwo(t)
-	must(t, c.write("a", Put, "topic/T", "first"))
-	must(t, c.write("b", Import, "topic/T", "other"))
-	must(t, c.write("a", Release, "topic/T", ""))
+	testutil.Must(t, c.write("a", Put, "topic/T", "first"))
+	testutil.Must(t, c.write("b", Import, "topic/T", "other"))
+	testutil.Must(t, c.write("a", Release, "topic/T", ""))
 	if item := c.Get("topic/T"); string(item.Value) != "first" {
 		t.Errorf("with b left: %+v", item)
 	}
@@ -78,11 +73,11 @@ func TestADefinitionEndsWithItsLastHolder(t *testing.T) {
 
 func TestRemovalsStayUntilAllHaveThem(t *testing.T) {
 	c := ofTwo(t)
-	must(t, c.write("a", Put, "user/fired", ""))
+	testutil.Must(t, c.write("a", Put, "user/fired", ""))
 	churn := func(prefix string) {
 		for i := range forgetAfter {
-			must(t, c.write("a", Delete, Group.Key(fmt.Sprint(prefix, i)), ""))
-			must(t, c.change(Change{Broker: "a", Applied: c.Version}))
+			testutil.Must(t, c.write("a", Delete, Group.Key(fmt.Sprint(prefix, i)), ""))
+			testutil.Must(t, c.change(Change{Broker: "a", Applied: c.Version}))
 		}
 	}
 	churn("early")
@@ -93,9 +88,9 @@ func TestRemovalsStayUntilAllHaveThem(t *testing.T) {
 	if read != forgetAfter+1 {
 		t.Errorf("b has read %d removals", read)
 	}
-	must(t, c.change(Change{Broker: "b", Applied: c.Version}))
+	testutil.Must(t, c.change(Change{Broker: "b", Applied: c.Version}))
 	churn("late")
-	must(t, c.write("a", Import, "user/fired", "v"))
+	testutil.Must(t, c.write("a", Import, "user/fired", "v"))
 	if c.Get("group/early0").Version != 0 || c.Get("group/late0").Version == 0 || c.Get("user/fired").Exists() {
 		t.Errorf("got %+v, %+v and %+v", c.Get("group/early0"), c.Get("group/late0"), c.Get("user/fired"))
 	}
@@ -110,8 +105,8 @@ func TestTenantsCannotFillTheCatalog(t *testing.T) {
 	if try(true, "v", tenantBytesMax) != errFull || try(false, "v", BytesMax) != errFull {
 		t.Error("a limit is not applied")
 	}
-	must(t, try(false, "v", tenantBytesMax))
-	must(t, try(true, "", BytesMax))
+	testutil.Must(t, try(false, "v", tenantBytesMax))
+	testutil.Must(t, try(true, "", BytesMax))
 }
 
 // FuzzChanges requires that a controller which is restored from a snapshot has the same state.
@@ -129,9 +124,9 @@ func FuzzChanges(f *testing.F) {
 		}
 		encoded, _ := json.Marshal(c.Snapshot())
 		var saved Snapshot
-		must(t, json.Unmarshal(encoded, &saved))
+		testutil.Must(t, json.Unmarshal(encoded, &saved))
 		restored, err := saved.Restore()
-		must(t, err)
+		testutil.Must(t, err)
 		again, _ := json.Marshal(restored.Snapshot())
 		if string(again) != string(encoded) || restored.bytes != c.bytes || !reflect.DeepEqual(restored.head, c.head) {
 			t.Errorf("%d bytes in %s became %d in %s", c.bytes, encoded, restored.bytes, again)

@@ -14,21 +14,22 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 func TestAtomicWriteKeepsThePreviousContent(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "topics.json")
-		must(t, sysio.AtomicWriteFile(fsys, path, []byte("one"), true))
+		testutil.Must(t, sysio.AtomicWriteFile(fsys, path, []byte("one"), true))
 		if _, err := fsys.Stat(path + ".bak"); !errors.Is(err, fs.ErrNotExist) {
 			t.Error("the first write created a backup")
 		}
-		must(t, sysio.AtomicWriteFile(fsys, path, []byte("two, longer"), true))
-		must(t, sysio.AtomicWriteFile(fsys, path, []byte("3"), true))
+		testutil.Must(t, sysio.AtomicWriteFile(fsys, path, []byte("two, longer"), true))
+		testutil.Must(t, sysio.AtomicWriteFile(fsys, path, []byte("3"), true))
 		if got := content(t, fsys, path) + "|" + content(t, fsys, path+".bak"); got != "3|two, longer" {
 			t.Error(got)
 		}
-		must(t, sysio.AtomicWriteFile(fsys, path, []byte("four"), false))
+		testutil.Must(t, sysio.AtomicWriteFile(fsys, path, []byte("four"), false))
 		if got := content(t, fsys, path) + "|" + content(t, fsys, path+".bak"); got != "four|two, longer" {
 			t.Error(got)
 		}
@@ -37,9 +38,9 @@ func TestAtomicWriteKeepsThePreviousContent(t *testing.T) {
 
 func TestAtomicWriteDoesNotBackUpAnEmptyFile(t *testing.T) {
 	x := faultfs.New()
-	must(t, sysio.AtomicWriteFile(x, "f.bak", []byte("good"), false))
-	must(t, create(t, x, "f", "").Close())
-	must(t, sysio.AtomicWriteFile(x, "f", []byte("new"), true))
+	testutil.Must(t, sysio.AtomicWriteFile(x, "f.bak", []byte("good"), false))
+	testutil.Must(t, create(t, x, "f", "").Close())
+	testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte("new"), true))
 	if got := content(t, x, "f") + "|" + content(t, x, "f.bak"); got != "new|good" {
 		t.Error(got)
 	}
@@ -49,7 +50,7 @@ func TestAtomicWriteWithoutHardLinksCopies(t *testing.T) {
 	x := faultfs.New()
 	x.Inject(faultfs.Fault{Op: faultfs.OpLink, Err: syscall.EPERM})
 	for _, text := range []string{"one", "two", "three"} {
-		must(t, sysio.AtomicWriteFile(x, "f", []byte(text), true))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte(text), true))
 	}
 	y := x.PowerCut(nil)
 	if got := content(t, y, "f") + "|" + content(t, y, "f.bak"); got != "three|two" {
@@ -89,7 +90,7 @@ func TestAtomicWriteSurvivesCutsAtEveryStep(t *testing.T) {
 				}
 			})
 			for i := range 4 {
-				must(t, sysio.AtomicWriteFile(x, "f", version(i), true))
+				testutil.Must(t, sysio.AtomicWriteFile(x, "f", version(i), true))
 				acked = i
 			}
 			check(x.PowerCut(r), "power cut at the end")
@@ -101,7 +102,7 @@ func TestAtomicWriteFailsWithoutHarm(t *testing.T) {
 	steps := faultfs.OpOpen | faultfs.OpWrite | faultfs.OpSync | faultfs.OpRename | faultfs.OpSyncDir | faultfs.OpStat
 	for after := range 12 {
 		x := faultfs.New()
-		must(t, sysio.AtomicWriteFile(x, "f", []byte("old"), true))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte("old"), true))
 		remove := x.Inject(faultfs.Fault{Op: steps, After: after, Times: 1, Err: syscall.ENOSPC})
 		err := sysio.AtomicWriteFile(x, "f", []byte("new"), true)
 		remove()
@@ -114,7 +115,7 @@ func TestAtomicWriteFailsWithoutHarm(t *testing.T) {
 		if files, _ := x.Open(); files != 0 {
 			t.Errorf("step %d: %d files left open", after, files)
 		}
-		must(t, sysio.AtomicWriteFile(x, "f", []byte("again"), true))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte("again"), true))
 	}
 }
 
@@ -148,7 +149,7 @@ func TestReadFileWithBackup(t *testing.T) {
 			x := faultfs.New()
 			for path, text := range map[string]string{"f": c.main, "f.bak": c.backup} {
 				if text != "-" {
-					must(t, create(t, x, path, text).Close())
+					testutil.Must(t, create(t, x, path, text).Close())
 				}
 			}
 			l := sysio.ReadFileWithBackup(x, "f", valid)
@@ -177,8 +178,8 @@ func TestSourceNames(t *testing.T) {
 func TestWholeFilesAreBounded(t *testing.T) {
 	x := faultfs.New()
 	f := create(t, x, "f", "")
-	must(t, f.Truncate(sysio.WholeFileMax+1))
-	must(t, f.Close())
+	testutil.Must(t, f.Truncate(sysio.WholeFileMax+1))
+	testutil.Must(t, f.Close())
 	if _, err := sysio.ReadFile(x, "f"); !errors.Is(err, sysio.ErrTooLarge) {
 		t.Error(err)
 	}
@@ -193,23 +194,23 @@ func TestAtomicWriteKeepsMode(t *testing.T) {
 		t.Helper()
 		for _, path := range paths {
 			fi, err := os.Stat(path)
-			must(t, err)
+			testutil.Must(t, err)
 			if fi.Mode().Perm() != want {
 				t.Errorf("%s: %s has mode %o, want %o", what, filepath.Base(path), fi.Mode().Perm(), want)
 			}
 		}
 	}
-	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), true))
+	testutil.Must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), true))
 	modes("a new file", 0o640, path)
 	for _, mode := range []fs.FileMode{0o600, 0o640, 0o666} {
-		must(t, os.Chmod(path, mode))
-		must(t, os.WriteFile(path+sysio.TempSuffix, nil, 0o666)) // left by an earlier crash
-		must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
+		testutil.Must(t, os.Chmod(path, mode))
+		testutil.Must(t, os.WriteFile(path+sysio.TempSuffix, nil, 0o666)) // left by an earlier crash
+		testutil.Must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
 		modes("replaced", mode, path, path+sysio.BackupSuffix)
 	}
-	must(t, os.Chmod(path, 0o600))
+	testutil.Must(t, os.Chmod(path, 0o600))
 	x := &spiedFS{see: func(temp string) { modes("temporary file", 0o600, temp) }}
-	must(t, sysio.AtomicWriteFile(x, path, []byte("3"), true))
+	testutil.Must(t, sysio.AtomicWriteFile(x, path, []byte("3"), true))
 	if x.seen == 0 {
 		t.Error("no temporary file was observed")
 	}
@@ -236,16 +237,16 @@ func (s *spiedFS) Link(string, string) error { return errors.ErrUnsupported }
 // Owner and group are preserved if the process may change them.
 func TestAtomicWriteKeepsOwner(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
-	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), false))
+	testutil.Must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("1"), false))
 	uid, gid := os.Getuid(), os.Getgid()
 	if uid == 0 {
 		uid, gid = 12345, 23456
-		must(t, os.Chown(path, uid, gid))
+		testutil.Must(t, os.Chown(path, uid, gid))
 	}
-	must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
+	testutil.Must(t, sysio.AtomicWriteFile(sysio.OS{}, path, []byte("2"), true))
 	for _, path := range []string{path, path + sysio.BackupSuffix} {
 		fi, err := os.Stat(path)
-		must(t, err)
+		testutil.Must(t, err)
 		if st := fi.Sys().(*syscall.Stat_t); int(st.Uid) != uid || int(st.Gid) != gid {
 			t.Errorf("%s belongs to %d:%d, want %d:%d", filepath.Base(path), st.Uid, st.Gid, uid, gid)
 		}

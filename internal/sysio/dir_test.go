@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func isNoMemory(err error) bool {
@@ -18,11 +19,11 @@ func isNoMemory(err error) bool {
 
 func TestDirectories(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
-		must(t, fsys.MkdirAll(filepath.Join(dir, "b", "c"), 0o755))
-		must(t, fsys.MkdirAll(filepath.Join(dir, "b", "c"), 0o755))
-		must(t, create(t, fsys, filepath.Join(dir, "b", "a"), "123").Close())
+		testutil.Must(t, fsys.MkdirAll(filepath.Join(dir, "b", "c"), 0o755))
+		testutil.Must(t, fsys.MkdirAll(filepath.Join(dir, "b", "c"), 0o755))
+		testutil.Must(t, create(t, fsys, filepath.Join(dir, "b", "a"), "123").Close())
 		infos, err := fsys.ReadDir(filepath.Join(dir, "b"))
-		must(t, err)
+		testutil.Must(t, err)
 		var got []sysio.Info
 		for _, i := range infos {
 			if !i.Dir && i.ModTime.IsZero() {
@@ -34,12 +35,12 @@ func TestDirectories(t *testing.T) {
 			t.Errorf("ReadDir = %v", got)
 		}
 		info, err := fsys.Stat(filepath.Join(dir, "b"))
-		must(t, err)
+		testutil.Must(t, err)
 		if info.Name != "b" || !info.Dir {
 			t.Errorf("Stat = %v", info)
 		}
-		must(t, fsys.SyncDir(filepath.Join(dir, "b")))
-		must(t, fsys.Remove(filepath.Join(dir, "b", "c")))
+		testutil.Must(t, fsys.SyncDir(filepath.Join(dir, "b")))
+		testutil.Must(t, fsys.Remove(filepath.Join(dir, "b", "c")))
 		if err := fsys.Remove(filepath.Join(dir, "b")); !errors.Is(err, syscall.ENOTEMPTY) {
 			t.Errorf("Remove of a full directory: %v", err)
 		}
@@ -49,7 +50,7 @@ func TestDirectories(t *testing.T) {
 func TestMissingAndExistingNames(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path, missing := filepath.Join(dir, "f"), filepath.Join(dir, "missing")
-		must(t, create(t, fsys, path, "1").Close())
+		testutil.Must(t, create(t, fsys, path, "1").Close())
 		_, oerr := fsys.OpenFile(missing, os.O_RDWR, 0)
 		_, serr := fsys.Stat(missing)
 		_, rerr := fsys.ReadDir(missing)
@@ -83,27 +84,27 @@ func TestMissingAndExistingNames(t *testing.T) {
 func TestRenameReplacesAndOpenFilesLive(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		a, b, c := filepath.Join(dir, "a"), filepath.Join(dir, "b"), filepath.Join(dir, "c")
-		must(t, create(t, fsys, a, "new").Close())
+		testutil.Must(t, create(t, fsys, a, "new").Close())
 		old := create(t, fsys, b, "old")
 		defer old.Close()
-		must(t, fsys.Link(b, c))
-		must(t, fsys.Rename(a, b))
+		testutil.Must(t, fsys.Link(b, c))
+		testutil.Must(t, fsys.Rename(a, b))
 		if content(t, fsys, b) != "new" || content(t, fsys, c) != "old" {
 			t.Error("wrong content after rename")
 		}
 		if _, err := fsys.Stat(a); !errors.Is(err, fs.ErrNotExist) {
 			t.Error("the old name is still there")
 		}
-		must(t, fsys.Remove(c))
+		testutil.Must(t, fsys.Remove(c))
 		buf := make([]byte, 3)
 		_, err := old.ReadAt(buf, 0)
-		must(t, err)
+		testutil.Must(t, err)
 		if string(buf) != "old" {
 			t.Errorf("the open file shows %q", buf)
 		}
 		f, err := fsys.OpenFile(b, os.O_RDWR|os.O_TRUNC, 0)
-		must(t, err)
-		must(t, f.Close())
+		testutil.Must(t, err)
+		testutil.Must(t, f.Close())
 		if content(t, fsys, b) != "" {
 			t.Error("O_TRUNC left bytes")
 		}
@@ -112,11 +113,11 @@ func TestRenameReplacesAndOpenFilesLive(t *testing.T) {
 
 func TestDanglingLinksAreListed(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.Symlink(filepath.Join(dir, "nowhere"), filepath.Join(dir, "l")))
-	must(t, os.WriteFile(filepath.Join(dir, "f"), []byte("12345"), 0o644))
-	must(t, os.Symlink(filepath.Join(dir, "f"), filepath.Join(dir, "m")))
+	testutil.Must(t, os.Symlink(filepath.Join(dir, "nowhere"), filepath.Join(dir, "l")))
+	testutil.Must(t, os.WriteFile(filepath.Join(dir, "f"), []byte("12345"), 0o644))
+	testutil.Must(t, os.Symlink(filepath.Join(dir, "f"), filepath.Join(dir, "m")))
 	infos, err := sysio.OS{}.ReadDir(dir)
-	must(t, err)
+	testutil.Must(t, err)
 	if len(infos) != 3 || infos[1].Name != "l" || infos[2].Name != "m" || infos[2].Size != 5 {
 		t.Errorf("%v", infos)
 	}
@@ -125,7 +126,7 @@ func TestDanglingLinksAreListed(t *testing.T) {
 func TestDiskUsage(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		u, err := fsys.DiskUsage(dir)
-		must(t, err)
+		testutil.Must(t, err)
 		if u.Total <= 0 || u.Usable < 0 || u.Used < 0 || u.Used+u.Usable > u.Total {
 			t.Errorf("%+v", u)
 		}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func TestFilesReadBackWhatWasWritten(t *testing.T) {
@@ -21,7 +22,7 @@ func TestFilesReadBackWhatWasWritten(t *testing.T) {
 			t.Errorf("Name = %q", f.Name())
 		}
 		n, err := f.WriteAt([]byte("12345"), 5)
-		must(t, err)
+		testutil.Must(t, err)
 		if n != 5 {
 			t.Errorf("WriteAt = %d", n)
 		}
@@ -36,13 +37,13 @@ func TestFilesReadBackWhatWasWritten(t *testing.T) {
 		if n, err := f.ReadAt(buf, 100); n != 0 || err != io.EOF {
 			t.Errorf("ReadAt past the end = %d, %v", n, err)
 		}
-		must(t, f.Truncate(3))
-		must(t, f.Truncate(6))
+		testutil.Must(t, f.Truncate(3))
+		testutil.Must(t, f.Truncate(6))
 		if got := content(t, fsys, path); got != "hel\x00\x00\x00" {
 			t.Errorf("after shrinking and growing: %q", got)
 		}
-		must(t, f.Datasync())
-		must(t, f.Sync())
+		testutil.Must(t, f.Datasync())
+		testutil.Must(t, f.Sync())
 	})
 }
 
@@ -60,7 +61,7 @@ func TestReadCachedAt(t *testing.T) {
 		if allocs := testing.AllocsPerRun(100, func() { f.ReadCachedAt(buf, 0) }); allocs != 0 {
 			t.Errorf("%v allocations", allocs)
 		}
-		must(t, f.Close())
+		testutil.Must(t, f.Close())
 		if n := f.ReadCachedAt(buf, 0); n != 0 {
 			t.Errorf("%d bytes of a closed file", n)
 		}
@@ -71,13 +72,13 @@ func TestAllocateKeepsBytesAndRaisesTheSize(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "abc")
 		defer f.Close()
-		must(t, f.Allocate(1, 3*sysio.PageSize))
+		testutil.Must(t, f.Allocate(1, 3*sysio.PageSize))
 		size, err := f.Size()
-		must(t, err)
+		testutil.Must(t, err)
 		if size != 1+3*sysio.PageSize {
 			t.Errorf("size %d", size)
 		}
-		must(t, f.Allocate(0, 10))
+		testutil.Must(t, f.Allocate(0, 10))
 		if got := content(t, fsys, f.Name()); got != "abc"+string(make([]byte, 3*sysio.PageSize-2)) {
 			t.Error("bytes changed")
 		}
@@ -92,15 +93,15 @@ func TestAllocateKeepsBytesAndRaisesTheSize(t *testing.T) {
 func TestAllocateByWritingIsTheSame(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f")
 	f, err := os.Create(path)
-	must(t, err)
+	testutil.Must(t, err)
 	defer f.Close()
 	old := bytes.Repeat([]byte("x\x00y"), sysio.PageSize)
 	_, err = f.WriteAt(old, 0)
-	must(t, err)
-	must(t, f.Truncate(int64(len(old))+5*sysio.PageSize))
-	must(t, sysio.AllocateByWriting(f, 100, int64(len(old))+9*sysio.PageSize))
+	testutil.Must(t, err)
+	testutil.Must(t, f.Truncate(int64(len(old))+5*sysio.PageSize))
+	testutil.Must(t, sysio.AllocateByWriting(f, 100, int64(len(old))+9*sysio.PageSize))
 	got, err := os.ReadFile(path)
-	must(t, err)
+	testutil.Must(t, err)
 	want := append(old, make([]byte, 100+9*sysio.PageSize)...)
 	if !bytes.Equal(got, want) {
 		t.Errorf("%d bytes, want %d with the same content", len(got), len(want))
@@ -111,36 +112,36 @@ func TestMappingAndFileAreTheSameBytes(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "f")
 		f := create(t, fsys, path, "")
-		must(t, f.Allocate(0, 4*sysio.PageSize))
+		testutil.Must(t, f.Allocate(0, 4*sysio.PageSize))
 		m, err := f.Map(4 * sysio.PageSize)
-		must(t, err)
+		testutil.Must(t, err)
 		if len(m.Bytes()) != 4*sysio.PageSize || cap(m.Bytes()) != 4*sysio.PageSize {
 			t.Errorf("len %d cap %d", len(m.Bytes()), cap(m.Bytes()))
 		}
-		must(t, m.Populate(0, 4*sysio.PageSize))
-		must(t, m.AdviseRandom(0, 4*sysio.PageSize))
-		must(t, m.BoundReadAhead(0, 4*sysio.PageSize))
-		must(t, m.Fetch(0, 4*sysio.PageSize))
+		testutil.Must(t, m.Populate(0, 4*sysio.PageSize))
+		testutil.Must(t, m.AdviseRandom(0, 4*sysio.PageSize))
+		testutil.Must(t, m.BoundReadAhead(0, 4*sysio.PageSize))
+		testutil.Must(t, m.Fetch(0, 4*sysio.PageSize))
 		copy(m.Bytes()[5000:], "mapped")
-		must(t, m.Forget(100, 2*sysio.PageSize)) // unsynced writes are kept
-		must(t, m.Forget(5000, 0))
-		must(t, m.Forget(sysio.PageSize, 1))
-		must(t, m.SyncRange(5000, 6))
-		must(t, m.SyncRange(0, 0))
+		testutil.Must(t, m.Forget(100, 2*sysio.PageSize)) // unsynced writes are kept
+		testutil.Must(t, m.Forget(5000, 0))
+		testutil.Must(t, m.Forget(sysio.PageSize, 1))
+		testutil.Must(t, m.SyncRange(5000, 6))
+		testutil.Must(t, m.SyncRange(0, 0))
 		buf := make([]byte, 6)
 		_, err = f.ReadAt(buf, 5000)
-		must(t, err)
+		testutil.Must(t, err)
 		if string(buf) != "mapped" {
 			t.Errorf("ReadAt = %q", buf)
 		}
 		_, err = f.WriteAt([]byte("file"), 9000)
-		must(t, err)
-		must(t, f.Close()) // the mapping outlives it
+		testutil.Must(t, err)
+		testutil.Must(t, f.Close()) // the mapping outlives it
 		if got := string(m.Bytes()[9000:9004]); got != "file" {
 			t.Errorf("mapping shows %q", got)
 		}
-		must(t, m.SyncRange(0, 4*sysio.PageSize))
-		must(t, m.Unmap())
+		testutil.Must(t, m.SyncRange(0, 4*sysio.PageSize))
+		testutil.Must(t, m.Unmap())
 		if m.Bytes() != nil {
 			t.Error("bytes after Unmap")
 		}
@@ -160,14 +161,14 @@ func TestRangesOutsideAreRefused(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "")
 		defer f.Close()
-		must(t, f.Allocate(0, 2*sysio.PageSize))
+		testutil.Must(t, f.Allocate(0, 2*sysio.PageSize))
 		for _, n := range []int64{0, -1, 2*sysio.PageSize + 1, 1 << 62} {
 			if m, err := f.Map(n); !errors.Is(err, sysio.ErrRange) || m != nil {
 				t.Errorf("Map(%d) = %v, %v", n, m, err)
 			}
 		}
 		m, err := f.Map(sysio.PageSize + 100)
-		must(t, err)
+		testutil.Must(t, err)
 		defer m.Unmap()
 		for _, r := range [][2]int64{{-1, 1}, {0, -1}, {0, sysio.PageSize + 101}, {sysio.PageSize + 101, 0}, {1 << 62, 1 << 62},
 			{100, 1<<63 - 1}} {
@@ -178,17 +179,17 @@ func TestRangesOutsideAreRefused(t *testing.T) {
 				t.Errorf("Populate(%d, %d) = %v", r[0], r[1], err)
 			}
 		}
-		must(t, m.SyncRange(sysio.PageSize, 100))
-		must(t, m.Populate(0, sysio.PageSize+100))
+		testutil.Must(t, m.SyncRange(sysio.PageSize, 100))
+		testutil.Must(t, m.Populate(0, sysio.PageSize+100))
 	})
 }
 
 func TestReadOnlyFilesRefuseWrites(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "f")
-		must(t, create(t, fsys, path, "data").Close())
+		testutil.Must(t, create(t, fsys, path, "data").Close())
 		f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-		must(t, err)
+		testutil.Must(t, err)
 		defer f.Close()
 		if _, err := f.WriteAt([]byte("x"), 0); err == nil {
 			t.Error("WriteAt succeeded")
@@ -197,7 +198,7 @@ func TestReadOnlyFilesRefuseWrites(t *testing.T) {
 			t.Error("Truncate succeeded")
 		}
 		m, err := f.Map(4)
-		must(t, err)
+		testutil.Must(t, err)
 		defer m.Unmap()
 		if string(m.Bytes()) != "data" {
 			t.Errorf("%q", m.Bytes())
@@ -211,7 +212,7 @@ func TestReadOnlyFilesRefuseWrites(t *testing.T) {
 func TestClosedFilesReturnErrClosed(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		f := create(t, fsys, filepath.Join(dir, "f"), "data")
-		must(t, f.Close())
+		testutil.Must(t, f.Close())
 		_, rerr := f.ReadAt(make([]byte, 1), 0)
 		_, werr := f.WriteAt([]byte("x"), 0)
 		_, serr := f.Size()
@@ -230,9 +231,9 @@ func TestClosedFilesReturnErrClosed(t *testing.T) {
 func TestSyncRangeAllocatesNothing(t *testing.T) {
 	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
-	must(t, f.Allocate(0, 4*sysio.PageSize))
+	testutil.Must(t, f.Allocate(0, 4*sysio.PageSize))
 	m, err := f.Map(4 * sysio.PageSize)
-	must(t, err)
+	testutil.Must(t, err)
 	defer m.Unmap()
 	if n := testing.AllocsPerRun(20, func() { m.Forget(0, 2*sysio.PageSize); m.SyncRange(0, 2*sysio.PageSize) }); n != 0 {
 		t.Errorf("%v allocations", n)
@@ -243,9 +244,9 @@ func TestTouchChangesNothing(t *testing.T) {
 	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
 	const size = 3*sysio.PageSize + 2
-	must(t, f.Allocate(0, size))
+	testutil.Must(t, f.Allocate(0, size))
 	m, err := f.Map(size)
-	must(t, err)
+	testutil.Must(t, err)
 	defer m.Unmap()
 	b := m.Bytes()
 	for i := range b {
@@ -262,9 +263,9 @@ func TestTouchChangesNothing(t *testing.T) {
 func TestMlockWithinTheLimit(t *testing.T) {
 	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
-	must(t, f.Allocate(0, sysio.PageSize))
+	testutil.Must(t, f.Allocate(0, sysio.PageSize))
 	m, err := f.Map(sysio.PageSize)
-	must(t, err)
+	testutil.Must(t, err)
 	defer m.Unmap()
 	if err := m.Lock(0, sysio.PageSize); err != nil {
 		if !errors.Is(err, fs.ErrPermission) && !isNoMemory(err) {
@@ -272,31 +273,31 @@ func TestMlockWithinTheLimit(t *testing.T) {
 		}
 		return // RLIMIT_MEMLOCK is 0, so the error is correct
 	}
-	must(t, m.Unlock(0, sysio.PageSize))
+	testutil.Must(t, m.Unlock(0, sysio.PageSize))
 }
 
 func TestNoMappingOrDescriptorLeaks(t *testing.T) {
 	dir := t.TempDir()
 	fdsBefore, err := os.ReadDir("/dev/fd")
-	must(t, err)
+	testutil.Must(t, err)
 	for range 50 {
 		f := create(t, sysio.OS{}, filepath.Join(dir, "f"), "")
-		must(t, f.Allocate(0, 8*sysio.PageSize))
+		testutil.Must(t, f.Allocate(0, 8*sysio.PageSize))
 		m, err := f.Map(8 * sysio.PageSize)
-		must(t, err)
-		must(t, m.Populate(0, sysio.PageSize))
-		must(t, sysio.OS{}.SyncDir(dir))
+		testutil.Must(t, err)
+		testutil.Must(t, m.Populate(0, sysio.PageSize))
+		testutil.Must(t, sysio.OS{}.SyncDir(dir))
 		l, err := sysio.OS{}.Lock(filepath.Join(dir, "lock"))
-		must(t, err)
-		must(t, l.Close())
-		must(t, f.Close())
-		must(t, m.Unmap())
+		testutil.Must(t, err)
+		testutil.Must(t, l.Close())
+		testutil.Must(t, f.Close())
+		testutil.Must(t, m.Unmap())
 		if _, err := f.Map(1); err == nil {
 			t.Fatal("mapped a closed file")
 		}
 	}
 	fds, err := os.ReadDir("/dev/fd")
-	must(t, err)
+	testutil.Must(t, err)
 	if len(fds) > len(fdsBefore) {
 		t.Errorf("%d descriptors, %d before", len(fds), len(fdsBefore))
 	}

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // lockChild tries to take the lock, prints the result and holds the lock until stdin closes.
@@ -42,12 +43,12 @@ func startLockChild(t *testing.T, path string) (output string, pid int, stop fun
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), lockChildEnv+"="+path)
 	in, err := cmd.StdinPipe()
-	must(t, err)
+	testutil.Must(t, err)
 	out, err := cmd.StdoutPipe()
-	must(t, err)
-	must(t, cmd.Start())
+	testutil.Must(t, err)
+	testutil.Must(t, cmd.Start())
 	line, err := bufio.NewReader(out).ReadString('\n')
-	must(t, err)
+	testutil.Must(t, err)
 	stopped := false
 	stop = func() {
 		if !stopped {
@@ -63,20 +64,20 @@ func startLockChild(t *testing.T, path string) (output string, pid int, stop fun
 func TestLockExcludesAnotherProcess(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	l, err := sysio.OS{}.Lock(path)
-	must(t, err)
+	testutil.Must(t, err)
 	if output, _, _ := startLockChild(t, path); output != "false true" {
 		t.Errorf("child while we hold the lock: %s", output)
 	}
 	// Opening and closing the file elsewhere must not drop the lock, as it would drop a plain POSIX
 	// one.
-	must(t, create(t, sysio.OS{}, path, "lock").Close())
+	testutil.Must(t, create(t, sysio.OS{}, path, "lock").Close())
 	if output, _, _ := startLockChild(t, path); output != "false true" {
 		t.Errorf("child after another descriptor was closed: %s", output)
 	}
 	if output, _, _ := startLockChild(t, "posix:"+path); output != "false true" {
 		t.Errorf("POSIX lock while we hold the lock: %s", output)
 	}
-	must(t, l.Close())
+	testutil.Must(t, l.Close())
 	output, _, stop := startLockChild(t, path)
 	if output != "true false" {
 		t.Errorf("child after our lock: %s", output)
@@ -86,8 +87,8 @@ func TestLockExcludesAnotherProcess(t *testing.T) {
 	}
 	stop()
 	l, err = sysio.OS{}.Lock(path)
-	must(t, err)
-	must(t, l.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, l.Close())
 	if content(t, sysio.OS{}, path) != "lock" {
 		t.Error("locking changed the file")
 	}
@@ -111,33 +112,33 @@ func TestLockNamesTheJavaBrokerThatHoldsIt(t *testing.T) {
 
 func TestLockEndsWithTheProcessAndIgnoresLeftovers(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	must(t, create(t, sysio.OS{}, path, "lock").Close())
+	testutil.Must(t, create(t, sysio.OS{}, path, "lock").Close())
 	output, pid, stop := startLockChild(t, path)
 	if output != "true false" {
 		t.Fatal(output)
 	}
-	must(t, syscall.Kill(pid, syscall.SIGKILL))
+	testutil.Must(t, syscall.Kill(pid, syscall.SIGKILL))
 	stop()
 	l, err := sysio.OS{}.Lock(path)
-	must(t, err)
-	must(t, l.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, l.Close())
 }
 
 func TestLockExcludesTheSameProcess(t *testing.T) {
 	eachFS(t, func(t *testing.T, fsys sysio.FS, dir string) {
 		path := filepath.Join(dir, "lock")
 		l, err := fsys.Lock(path)
-		must(t, err)
+		testutil.Must(t, err)
 		if _, err := fsys.Lock(path); !errors.Is(err, sysio.ErrLocked) {
 			t.Errorf("second lock: %v", err)
 		}
-		must(t, l.Close())
+		testutil.Must(t, l.Close())
 		if err := l.Close(); err == nil {
 			t.Error("second Close succeeded")
 		}
 		l, err = fsys.Lock(path)
-		must(t, err)
-		must(t, l.Close())
+		testutil.Must(t, err)
+		testutil.Must(t, l.Close())
 		if _, err := fsys.Lock(filepath.Join(dir, "no", "dir")); err == nil || errors.Is(err, sysio.ErrLocked) {
 			t.Errorf("lock in a missing directory: %v", err)
 		}

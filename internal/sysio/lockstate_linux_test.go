@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func TestLockStateDoesNotLock(t *testing.T) {
@@ -15,11 +16,11 @@ func TestLockStateDoesNotLock(t *testing.T) {
 		t.Errorf("a missing file: %v", err)
 	}
 	l, err := sysio.OS{}.Lock(path)
-	must(t, err)
+	testutil.Must(t, err)
 	if held, pid, err := sysio.LockState(path); !held || pid != 0 || err != nil {
 		t.Errorf("with an OFD lock: %v %d %v", held, pid, err)
 	}
-	must(t, l.Close())
+	testutil.Must(t, l.Close())
 	for range 2 {
 		if held, _, err := sysio.LockState(path); held || err != nil {
 			t.Errorf("a free lock: %v %v", held, err)

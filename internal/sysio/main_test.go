@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 // lockChildEnv makes the test binary a second process that takes the lock of the file named by it.
@@ -65,35 +66,28 @@ func eachFS(t *testing.T, run func(t *testing.T, fsys sysio.FS, dir string)) {
 func create(t *testing.T, fsys sysio.FS, path string, data string) sysio.File {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
-	must(t, err)
+	testutil.Must(t, err)
 	if data != "" {
 		_, err = f.WriteAt([]byte(data), 0)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	return f
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func content(t *testing.T, fsys sysio.FS, path string) string {
 	t.Helper()
 	data, err := sysio.ReadFile(fsys, path)
-	must(t, err)
+	testutil.Must(t, err)
 	return string(data)
 }
 
 func at(t *testing.T, fsys sysio.FS, path string, off int64, n int) string {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-	must(t, err)
+	testutil.Must(t, err)
 	defer f.Close()
 	b := make([]byte, n)
 	_, err = f.ReadAt(b, off)
-	must(t, err)
+	testutil.Must(t, err)
 	return string(b)
 }

@@ -8,6 +8,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 func TestPunchHoleZeroesAndFreesBlocks(t *testing.T) {
@@ -19,7 +20,7 @@ func TestPunchHoleZeroesAndFreesBlocks(t *testing.T) {
 		if errors.Is(err, errors.ErrUnsupported) {
 			return // not supported in the temporary directory
 		}
-		must(t, err)
+		testutil.Must(t, err)
 		got := content(t, fsys, f.Name())
 		if len(got) != 4*sysio.PageSize {
 			t.Fatalf("%d bytes", len(got))
@@ -37,9 +38,9 @@ func TestPunchHoleZeroesAndFreesBlocks(t *testing.T) {
 			if u, _ := x.DiskUsage("/"); u.Used != 3*sysio.PageSize {
 				t.Errorf("%d bytes used", u.Used)
 			}
-			must(t, f.Datasync())
-			must(t, x.SyncDir(dir))
-			must(t, x.SyncDir("/"))
+			testutil.Must(t, f.Datasync())
+			testutil.Must(t, x.SyncDir(dir))
+			testutil.Must(t, x.SyncDir("/"))
 			if at(t, x.PowerCut(nil), f.Name(), 200, 2) != "\x00\x00" {
 				t.Error("the hole is not durable after a sync")
 			}

@@ -14,15 +14,15 @@ func TestResidentSeesOneMissingPage(t *testing.T) {
 	const pages, missing = 600, 500 // needs several mincore calls
 	f := create(t, sysio.OS{}, filepath.Join(t.TempDir(), "f"), "")
 	defer f.Close()
-	must(t, f.Truncate(pages*osPageSize))
+	testutil.Must(t, f.Truncate(pages*osPageSize))
 	for i := range int64(pages) {
 		if i != missing { // an unread hole is not resident
 			_, err := f.WriteAt(make([]byte, osPageSize), i*osPageSize)
-			must(t, err)
+			testutil.Must(t, err)
 		}
 	}
 	m, err := f.Map(pages * osPageSize)
-	must(t, err)
+	testutil.Must(t, err)
 	hole := missing * osPageSize
 	if before, into, after := m.Resident(1, hole-1), m.Resident(1, hole), m.Resident(hole+osPageSize, 1); !before || into || !after {
 		t.Errorf("before the hole %v, one byte into it %v, after it %v", before, into, after)
@@ -30,7 +30,7 @@ func TestResidentSeesOneMissingPage(t *testing.T) {
 	if allocs := testing.AllocsPerRun(10, func() { m.Resident(0, hole) }); allocs != 0 {
 		t.Errorf("%v allocations", allocs)
 	}
-	must(t, m.Unmap())
+	testutil.Must(t, m.Unmap())
 	if m.Resident(0, 1) {
 		t.Error("resident after Unmap")
 	}
@@ -42,9 +42,9 @@ func TestIsCachedSeesAMissingPageWithoutReadingIt(t *testing.T) {
 	defer f.Close()
 	// The second round looks at a part of the file that did not exist at the first question.
 	for _, written := range []int64{0, 1024 * page} {
-		must(t, f.Truncate(written+2*page)) // an unread hole is not cached
+		testutil.Must(t, f.Truncate(written+2*page)) // an unread hole is not cached
 		_, err := f.WriteAt(make([]byte, page), written)
-		must(t, err)
+		testutil.Must(t, err)
 		testutil.Equal(t, "the written page is cached", sysio.IsCached(f, written+1, page-1), true)
 		testutil.Equal(t, "a range that reaches the hole is cached", sysio.IsCached(f, written+1, page), false)
 		testutil.Equal(t, "the hole is cached after that question", sysio.IsCached(f, written+page, 1), false)

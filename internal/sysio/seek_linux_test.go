@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func TestNextDataSkipsHoles(t *testing.T) {
@@ -16,10 +17,10 @@ func TestNextDataSkipsHoles(t *testing.T) {
 		p := f.(interface {
 			NextData(off int64) (int64, error)
 		})
-		must(t, f.Truncate(size))
-		must(t, f.Allocate(0, size/2))
+		testutil.Must(t, f.Truncate(size))
+		testutil.Must(t, f.Allocate(0, size/2))
 		_, err := f.WriteAt([]byte{1}, 1<<20+5)
-		must(t, err)
+		testutil.Must(t, err)
 		for off, last := range map[int64]int64{0: 1<<20 + 5, 1<<20 + 5: 1<<20 + 5, 2 << 20: size, size: size} {
 			// A file system may report holes as data, but never data as a hole.
 			if at, err := p.NextData(off); err != nil || at < off || at > last {

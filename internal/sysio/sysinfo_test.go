@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func TestMachineFacts(t *testing.T) {
@@ -56,9 +57,9 @@ func TestMachineFacts(t *testing.T) {
 
 func TestRaiseNoFileReachesTheHardLimit(t *testing.T) {
 	n, err := sysio.RaiseNoFile()
-	must(t, err)
+	testutil.Must(t, err)
 	again, err := sysio.RaiseNoFile()
-	must(t, err)
+	testutil.Must(t, err)
 	if n < 64 || again != n {
 		t.Errorf("%d, then %d", n, again)
 	}

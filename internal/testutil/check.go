@@ -29,3 +29,11 @@ func Contains(t testing.TB, what, text string, parts ...string) {
 		}
 	}
 }
+
+// Must ends the test if err is not nil.
+func Must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig"
 	"peregrine/internal/tlsconfig/tlstest"
 )
@@ -44,11 +45,11 @@ func TestAFloodOfHandshakesLeavesRoomForNodesAndOtherAddresses(t *testing.T) {
 		}
 		expect(t, "one more", fmt.Sprint(<-start(flood, 1, client)), "already running")
 		node, err := peers.ClientConfig()
-		must(t, err)
-		must(t, <-start(t.Context(), 1, node))
+		testutil.Must(t, err)
+		testutil.Must(t, <-start(t.Context(), 1, node))
 		other := start(t.Context(), 2, client)
 		endFlood()
 		release()
-		must(t, <-other)
+		testutil.Must(t, <-other)
 	})
 }

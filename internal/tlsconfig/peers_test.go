@@ -24,13 +24,13 @@ func nodeFiles(f tlsconfig.Files) string {
 // handshakeAsNode reports whether each side has taken the other for a node.
 func handshakeAsNode(t *testing.T, accept, connect func(net.Conn) (net.Conn, error)) (byServer, byClient bool) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	defer listener.Close()
 	client, err := net.Dial("tcp", listener.Addr().String())
-	must(t, err)
+	testutil.Must(t, err)
 	defer client.Close()
 	server, err := listener.Accept()
-	must(t, err)
+	testutil.Must(t, err)
 	isNode := func(conn net.Conn, err error) bool { return err == nil && tlsconfig.IsNode(conn.(*tls.Conn)) }
 	result := make(chan bool)
 	go func() { result <- isNode(connect(client)) }()
@@ -86,7 +86,7 @@ func TestImpostorIsNoNode(t *testing.T) {
 	for _, settings := range []string{tlstest.ClusterSecret, nodeFiles(ca.Issue(tlsconfig.NodeName))} {
 		_, node := tlstest.Node(t, strings.Fields(settings)...)
 		genuine, err := node.ClientConfig()
-		must(t, err)
+		testutil.Must(t, err)
 		for _, files := range []tlsconfig.Files{{}, ca.Issue("application"), tlstest.NewAuthority(t).Issue(tlsconfig.NodeName)} {
 			forged := tlstest.Client(t, files)
 			forged.NextProtos = genuine.NextProtos
@@ -111,7 +111,7 @@ func TestOneHandshakeTestsFewGuesses(t *testing.T) {
 	_, node := tlstest.Node(t, tlstest.ClusterSecret)
 	for wrong, want := range map[int]bool{7: true, 8: false, 1500: false} {
 		guessing, err := node.ClientConfig()
-		must(t, err)
+		testutil.Must(t, err)
 		for i := range wrong {
 			guessing.NextProtos = append(guessing.NextProtos, fmt.Sprintf("peregrine-node/%016x", i))
 		}
@@ -131,7 +131,7 @@ func TestNodeCertificatesAreRenewed(t *testing.T) {
 	_, a := tlstest.Node(t, strings.Fields(nodeFiles(old))...)
 	_, b := tlstest.Node(t, strings.Fields(nodeFiles(next))...)
 	for to, from := range map[string]string{old.Cert: next.Cert, old.Key: next.Key, old.CA: next.CA} {
-		must(t, os.WriteFile(to, read(t, from), 0o600))
+		testutil.Must(t, os.WriteFile(to, read(t, from), 0o600))
 	}
 	testutil.Eventually(t, "the new files", func() bool {
 		accepted, _ := handshakeAsNode(t, a.Accept, connecting(b))
@@ -165,10 +165,10 @@ func TestFilesWithAByteOrderMarkGiveTheSameIdentity(t *testing.T) {
 	_, secret, _ := strings.Cut(tlstest.ClusterSecret, "=")
 	for encoding, marked := range testutil.WithByteOrderMarks(secret + "\r\n") {
 		secretFile := filepath.Join(t.TempDir(), "secret")
-		must(t, os.WriteFile(secretFile, []byte(marked), 0o600))
+		testutil.Must(t, os.WriteFile(secretFile, []byte(marked), 0o600))
 		files := ca.Issue(tlsconfig.NodeName)
 		for _, path := range []string{files.Cert, files.Key} {
-			must(t, os.WriteFile(path, []byte(testutil.WithByteOrderMarks(string(read(t, path)))[encoding]), 0o600))
+			testutil.Must(t, os.WriteFile(path, []byte(testutil.WithByteOrderMarks(string(read(t, path)))[encoding]), 0o600))
 		}
 		for settings, ofPeer := range map[string]string{
 			"peregrine.clusterSecretFile=" + secretFile: tlstest.ClusterSecret,

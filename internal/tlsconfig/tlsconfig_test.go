@@ -22,16 +22,9 @@ import (
 	"peregrine/internal/tlsconfig/tlstest"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func read(t *testing.T, path string) []byte {
 	data, err := os.ReadFile(path)
-	must(t, err)
+	testutil.Must(t, err)
 	return data
 }
 
@@ -126,7 +119,7 @@ func TestOutgoingConnectionsVerifyAsConfigured(t *testing.T) {
 		} {
 			settings := tlstest.Settings(t, slices.Concat(mutual, strings.Fields(c.settings))...)
 			current, err := tlsconfig.Outgoing(settings, new(testutil.Log).Logger())
-			must(t, err)
+			testutil.Must(t, err)
 			config := current()
 			config.ServerName = c.host
 			expect(t, c.settings+" "+c.host, connect(server, config), c.want)
@@ -139,7 +132,7 @@ func TestBrokenSettingsAreErrors(t *testing.T) {
 	files := ca.Issue("broker")
 	write := func(parts ...[]byte) string {
 		path := filepath.Join(t.TempDir(), "file.pem")
-		must(t, os.WriteFile(path, bytes.Join(parts, nil), 0o600))
+		testutil.Must(t, os.WriteFile(path, bytes.Join(parts, nil), 0o600))
 		return path
 	}
 	for setting, want := range map[string]string{
@@ -169,12 +162,12 @@ func TestReload(t *testing.T) {
 		oldClient.InsecureSkipVerify, oldClient.ClientSessionCache = true, tls.NewLRUClientSessionCache(1)
 		settings := tlstest.Settings(t, tlstest.MutualSettings(files)...)
 		s, err := tlsconfig.NewServer(settings, log.Logger())
-		must(t, err)
+		testutil.Must(t, err)
 		outgoing, err := tlsconfig.Outgoing(settings, new(testutil.Log).Logger())
-		must(t, err)
+		testutil.Must(t, err)
 		step := func(what string, err error, client *tls.Config, want string) {
 			t.Helper()
-			must(t, err)
+			testutil.Must(t, err)
 			time.Sleep(tlsconfig.ReloadInterval)
 			expect(t, what, connect(s, client), want)
 		}
@@ -207,7 +200,7 @@ func TestStalledHandshakesAreBoundedAndDoNotLockOthersOut(t *testing.T) {
 				}
 			}()
 			_, err := client.Write([]byte{tlsconfig.FirstByte})
-			must(t, err)
+			testutil.Must(t, err)
 			synctest.Wait()
 		}
 		if ended.Load() != excess {
@@ -233,20 +226,20 @@ func TestHandshakeInputIsBounded(t *testing.T) {
 
 func TestListener(t *testing.T) {
 	socket, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	l := tlstest.Server(t, "tls.server.mode=enforcing").Listener(socket)
 	defer l.Close()
 	pair := func() (client, server net.Conn) {
 		client, err := net.Dial("tcp", l.Addr().String())
-		must(t, err)
+		testutil.Must(t, err)
 		server, err = l.Accept() // although the client is silent
-		must(t, err)
+		testutil.Must(t, err)
 		t.Cleanup(func() { client.Close(); server.Close() })
 		return client, server
 	}
 	client, server := pair()
 	_, err = client.Write([]byte("hi"))
-	must(t, err)
+	testutil.Must(t, err)
 	if _, err := server.Write([]byte("secret")); !errors.Is(err, tlsconfig.ErrRequired) {
 		t.Error("writing to a plaintext client:", err)
 	}

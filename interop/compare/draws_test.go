@@ -100,7 +100,7 @@ func TestFailedDrawIsReported(t *testing.T) {
 
 func TestPublishedDrawsShowEveryLossAndFailure(t *testing.T) {
 	enterCopyOfThePages(t)
-	must(t, reportOfRates(300, 50, 200, 0).publish("Seed 1."))
+	testutil.Must(t, reportOfRates(300, 50, 200, 0).publish("Seed 1."))
 	testutil.Contains(t, "the page", readText(t, resultsFile), "| 4 **failed** | 100 / – |", "| 2 | 100 / 50 |", "Seed 1.")
 	image := readText(t, drawsChartFile)
 	testutil.Contains(t, "the chart", image, "FAILED: pull, 2 groups", "simulated standard disk", ">0.50<")

@@ -8,28 +8,21 @@ import (
 	"peregrine/internal/testutil"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func readText(t *testing.T, file string) string {
 	t.Helper()
 	text, err := os.ReadFile(file)
-	must(t, err)
+	testutil.Must(t, err)
 	return string(text)
 }
 
 // enterCopyOfThePages changes to a directory in which the results can be published.
 func enterCopyOfThePages(t *testing.T) {
 	dir := t.TempDir()
-	must(t, os.MkdirAll(filepath.Join(dir, filepath.Dir(readmeChartFile)), 0o755))
+	testutil.Must(t, os.MkdirAll(filepath.Join(dir, filepath.Dir(readmeChartFile)), 0o755))
 	for _, file := range []string{readmeFile, chineseReadmeFile, resultsFile} {
 		copied := filepath.Join(dir, file)
-		must(t, os.MkdirAll(filepath.Dir(copied), 0o755))
-		must(t, os.WriteFile(copied, []byte(readText(t, filepath.Join("..", "..", file))), 0o644))
+		testutil.Must(t, os.MkdirAll(filepath.Dir(copied), 0o755))
+		testutil.Must(t, os.WriteFile(copied, []byte(readText(t, filepath.Join("..", "..", file))), 0o644))
 	}
 	t.Chdir(dir)
 }

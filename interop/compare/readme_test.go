@@ -44,7 +44,7 @@ func TestOneRunWritesBothTablesAndBothCharts(t *testing.T) {
 	rep.p99Bound = 20
 	rep.add(popApplicationRow, peregrineName, []sample{{cpu: 10, p50: 0.1, p99: 4, anon: 31}})
 	rep.add(popApplicationRow, fourLoopsName, []sample{{cpu: 30}, {cpu: 90}, {cpu: 40}})
-	must(t, rep.publish())
+	testutil.Must(t, rep.publish())
 	testutil.Contains(t, "the README", readText(t, readmeFile), "POP | 0.20 ms / 2.0 ms | 0.10 ms / 4.0 ms | 2.0 / 0.50 |",
 		"POP | 20 µs | 10 µs | 2.0 |", "under 20 ms | 500/s | 1,000/s | 2.0 |", "RssAnon was at most 31 MiB. It started in 20 ms.")
 	testutil.Contains(t, "the Chinese README", readText(t, chineseReadmeFile), "| 2.0 / 0.50 |", "31 MiB")
@@ -52,11 +52,11 @@ func TestOneRunWritesBothTablesAndBothCharts(t *testing.T) {
 		"| SYNC_FLUSH, ext4, pull | 0.20 / 0.10 | 2.0 / 1.0 | 6.0 / 3.0 | 14 / 7.0 |")
 
 	ratios := readText(t, readmeChartFile)
-	must(t, xml.Unmarshal([]byte(ratios), &struct{}{}))
+	testutil.Must(t, xml.Unmarshal([]byte(ratios), &struct{}{}))
 	testutil.Equal(t, "the red bars", strings.Count(ratios, `class="loss"`), 1)
 	testutil.Equal(t, "the blue bars", strings.Count(ratios, `class="gain"`), 13)
 	latencies := readText(t, latencyChartFile)
-	must(t, xml.Unmarshal([]byte(latencies), &struct{}{}))
+	testutil.Must(t, xml.Unmarshal([]byte(latencies), &struct{}{}))
 	testutil.Contains(t, "the chart of latencies", latencies, ">ASYNC_FLUSH<", ">SYNC_FLUSH<", ">14<", ">7.0<", ">1.5<")
 }
 
@@ -89,7 +89,7 @@ func TestOnlyADisturbedControlRepeatsARow(t *testing.T) {
 				runs++
 				return c.sample, nil
 			})
-			must(t, err)
+			testutil.Must(t, err)
 			testutil.Equal(t, "the runs", runs, c.runs)
 			table := render("", []result{resultOf(asyncTailRow, samples)}, tailColumns)
 			testutil.Equal(t, "the row is marked", strings.Contains(table, "(disturbed)"), c.controlSlowest > 10)
@@ -160,10 +160,10 @@ func TestHighestRateMustLastForAWholeRound(t *testing.T) {
 		}
 		return sample{rate: rate, p99: 9}, nil
 	}}
-	must(t, search.climb())
+	testutil.Must(t, search.climb())
 	testutil.Equal(t, "the rate of the short runs", offeredRates[search.next], 50_000)
 	m, err := search.round(readmeDuration)
-	must(t, err)
+	testutil.Must(t, err)
 	testutil.Equal(t, "the rate of the round", m.rate, 20_000)
 }
 

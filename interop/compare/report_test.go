@@ -53,11 +53,11 @@ func TestNeighbourRowsHaveTheirOwnTable(t *testing.T) {
 func TestEachBenchmarkReplacesOnlyItsPartOfThePage(t *testing.T) {
 	enterCopyOfThePages(t)
 	for _, benchmark := range []string{"readme", "draws"} {
-		must(t, publish(resultsFile, benchmark, "old "+benchmark+"\n"))
+		testutil.Must(t, publish(resultsFile, benchmark, "old "+benchmark+"\n"))
 	}
 	before := readText(t, resultsFile)
 	testutil.Contains(t, "the page", before, "# Performance", "old readme", "old draws")
-	must(t, publish(resultsFile, "readme", "new\n"))
+	testutil.Must(t, publish(resultsFile, "readme", "new\n"))
 	testutil.Equal(t, "the page", readText(t, resultsFile), strings.Replace(before, "old readme", "new", 1))
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"peregrine/internal/testutil"
 	"peregrine/internal/tlsconfig/tlstest"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -34,7 +35,7 @@ func TestListedHostIsOnlyABroker(t *testing.T) {
 	k.start(0, "peregrine.controllerAllow=127.0.0.1")
 	dial := func() *client.Conn {
 		conn, err := client.Dial(k.nodes[0].Addr(), wire.EncodingJSON, time.Minute)
-		must(t, err)
+		testutil.Must(t, err)
 		t.Cleanup(func() { conn.Close() })
 		return conn
 	}
@@ -52,12 +53,12 @@ func TestListedHostIsOnlyABroker(t *testing.T) {
 	}
 	for r, denied := range requests {
 		response, err := dial().Do(*r, time.Minute)
-		if must(t, err); (response.Code == 16) != denied {
+		if testutil.Must(t, err); (response.Code == 16) != denied {
 			t.Errorf("%+v: code %d", r, response.Code)
 		}
 	}
 	socket := dial().NetConn()
-	must(t, writeGreeting(socket, hello{Group: "g", IDs: k.nodes[0].ids, From: "n1", To: "n0"}))
+	testutil.Must(t, writeGreeting(socket, hello{Group: "g", IDs: k.nodes[0].ids, From: "n1", To: "n0"}))
 	if readGreeting(socket, new(welcome)) == nil {
 		t.Error("it may speak Raft")
 	}
@@ -67,15 +68,15 @@ func TestBoundRequestIsServedOnce(t *testing.T) {
 	t.Parallel()
 	k := startVerifying(t, 1)
 	conn, err := client.Dial(k.nodes[0].Addr(), wire.EncodingJSON, time.Minute)
-	must(t, err)
+	testutil.Must(t, err)
 	defer conn.Close()
 	send := func(nonce string, want int32) *wire.Command {
 		signer := wire.NewSigner(wire.Credentials{AccessKey: "root"})
 		signer.Binding = &wire.Binding{Receiver: wire.ReceiverAny, Nonce: nonce, Sequence: 1}
 		unsigned := wire.AppendRequest(nil, wire.EncodingJSON, 1005, 1, 0, wire.LanguageGo, wire.Version, nil, nil)
 		frame, err := signer.AppendSigned(nil, unsigned)
-		must(t, err)
-		must(t, conn.WriteRaw(frame, time.Minute))
+		testutil.Must(t, err)
+		testutil.Must(t, conn.WriteRaw(frame, time.Minute))
 		response, err := conn.ReadCommand(time.Minute)
 		if err != nil || response.Code != want {
 			t.Fatalf("%+v, %v; want code %d", response, err, want)
@@ -91,31 +92,31 @@ func TestStrangersCannotDisplaceAHandshake(t *testing.T) {
 	t.Parallel()
 	k := startVerifying(t, 1)
 	socket, err := net.Dial("tcp", k.nodes[0].Addr())
-	must(t, err)
+	testutil.Must(t, err)
 	defer socket.Close()
 	flood := func(first, addresses int) {
 		var last net.Conn
 		for i := range 100 {
 			from := net.IPv4(127, 0, 0, byte(first+i%addresses))
 			conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{IP: from}}).Dial("tcp", k.nodes[0].Addr())
-			must(t, err)
+			testutil.Must(t, err)
 			t.Cleanup(func() { conn.Close() })
 			last = conn
 		}
 		_, err := client.NewConn(last, wire.EncodingJSON).Do(client.Request{Code: 1005}, time.Minute) // so all were accepted
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	flood(9, 1)
 	config, err := k.security.Peers.ClientConfig()
-	must(t, err)
+	testutil.Must(t, err)
 	config.VerifyPeerCertificate = func([][]byte, [][]*x509.Certificate) error {
 		flood(1, 1) // from the node's own host, in the middle of its handshake
 		flood(10, 100)
 		return nil
 	}
 	response, err := client.NewConn(tls.Client(socket, config), wire.EncodingJSON).Do(client.Request{Code: 1009}, time.Minute)
-	must(t, err)
-	must(t, client.Check(1009, response))
+	testutil.Must(t, err)
+	testutil.Must(t, client.Check(1009, response))
 }
 
 func TestRaftStoresNothingThatItCannotApply(t *testing.T) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/catalog"
+	"peregrine/internal/testutil"
 )
 
 func TestTheCatalogIsInASnapshotAndEndsWithItsLastMember(t *testing.T) {
@@ -24,9 +25,9 @@ func TestTheCatalogIsInASnapshotAndEndsWithItsLastMember(t *testing.T) {
 	}
 	var sink memorySink
 	taken, _ := s.Snapshot()
-	must(t, taken.Persist(&sink))
+	testutil.Must(t, taken.Persist(&sink))
 	s = newState()
-	must(t, s.Restore(io.NopCloser(&sink.data)))
+	testutil.Must(t, s.Restore(io.NopCloser(&sink.data)))
 
 	q := catalog.Query{Broker: "b", ID: "id"}
 	want := catalog.Status{Members: []string{"a"}, Others: []string{"b"}}

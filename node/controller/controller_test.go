@@ -27,16 +27,9 @@ import (
 	"peregrine/wire/client"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func load(t testing.TB, args ...string) *config.Config {
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	return cfg
 }
 
@@ -55,7 +48,7 @@ type lease struct {
 
 func newPort(t testing.TB) *port {
 	l, err := sysio.Listen(testutil.NetworkOf(t), "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { l.Close() })
 	p := &port{Listener: l}
 	go func() {
@@ -144,7 +137,7 @@ func (k *cluster) options(i int, args ...string) Options {
 func (k *cluster) start(i int, args ...string) {
 	var err error
 	k.nodes[i], err = Start(k.options(i, args...))
-	must(k.t, err)
+	testutil.Must(k.t, err)
 }
 
 func (k *cluster) stop(i int) {
@@ -156,7 +149,7 @@ func (k *cluster) stop(i int) {
 
 func (k *cluster) wipe(i int) {
 	k.stop(i)
-	must(k.t, os.RemoveAll(filepath.Join(k.dir, fmt.Sprint("raft-n", i))))
+	testutil.Must(k.t, os.RemoveAll(filepath.Join(k.dir, fmt.Sprint("raft-n", i))))
 }
 
 func (k *cluster) leader() (i int) {
@@ -174,7 +167,7 @@ func (k *cluster) commit(c command) {
 
 func (k *cluster) dial(i int) *client.Conn {
 	conn, err := client.Security{Network: k.security.Network}.Dial(k.t.Context(), k.ports[i].Addr().String(), wire.EncodingJSON)
-	must(k.t, err)
+	testutil.Must(k.t, err)
 	k.t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -183,7 +176,7 @@ func (k *cluster) call(i int, code wire.RequestCode, header any, body string) *w
 	conn := k.dial(i)
 	defer conn.Close()
 	response, err := conn.Do(client.Request{Code: code, Header: header, Body: []byte(body)}, time.Minute)
-	must(k.t, err)
+	testutil.Must(k.t, err)
 	return response
 }
 
@@ -214,7 +207,7 @@ func (b *broker) start() {
 	m, err := replicas.New(replicas.Options{Config: cfg, Addr: b.port.Addr().String(), FS: b.fs, Logger: b.k.log.Logger(),
 		Electable: func() bool { return !b.incomplete.Load() },
 		Security:  b.k.security, Position: func() (int32, int64, int64) { return cmp.Or(b.epoch, -1), b.offset.Load(), 0 }})
-	must(b.k.t, err)
+	testutil.Must(b.k.t, err)
 	b.Manager, b.last = m, replicas.Assignment{}
 	l := b.port.lease()
 	go func() {
@@ -354,7 +347,7 @@ func TestMutualTLS(t *testing.T) {
 	k, settings := newCluster(t, 2), tlstest.MutualSettings(tlstest.NewAuthority(t).Issue("node"))
 	var err error
 	k.security.TLS, err = tlsconfig.Outgoing(tlstest.Settings(t, settings...), k.log.Logger())
-	must(t, err)
+	testutil.Must(t, err)
 	k.tls = tlstest.Server(t, settings...)
 	k.start(0, "notifyBrokerRoleChanged=false")
 	k.start(1, "notifyBrokerRoleChanged=false")
@@ -373,7 +366,7 @@ func TestSilentMasterIsReplaced(t *testing.T) {
 	beat := func(timeout int64) {
 		_, err := frozen.Do(client.Request{Code: 904, Header: wire.BrokerHeartbeatRequestHeader{ClusterName: "DefaultCluster",
 			BrokerName: "a", BrokerID: new(int64(1)), HeartbeatTimeoutMillis: &timeout}}, time.Minute)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	beat(60000)
 	first.Stop()
@@ -417,7 +410,7 @@ func TestWipedControllerElectsNoStaleLeader(t *testing.T) {
 		k.stop(0)
 		wiped := k.nodes[1]
 		k.stop(1)
-		must(t, wiped.create(floor, newOrigin(wiped.ids)))
+		testutil.Must(t, wiped.create(floor, newOrigin(wiped.ids)))
 		k.start(1)
 		k.start(2)
 		for range 5 {
@@ -445,7 +438,7 @@ func TestWipedControllerCatchesUpFromASnapshot(t *testing.T) {
 		r := c.raft.Load()
 		conf := r.ReloadableConfig()
 		conf.TrailingLogs = 0
-		must(t, errors.Join(r.ReloadConfig(conf), r.Snapshot().Error()))
+		testutil.Must(t, errors.Join(r.ReloadConfig(conf), r.Snapshot().Error()))
 		if i == 2 {
 			k.wipe(i)
 			k.start(i)
@@ -467,7 +460,7 @@ func TestWipedControllerCatchesUpFromASnapshot(t *testing.T) {
 	k.stop(2)
 	for i := range 2 {
 		k.wipe(i)
-		must(t, os.CopyFS(filepath.Join(k.dir, fmt.Sprint("raft-n", i)), os.DirFS(filepath.Join(k.dir, "raft-n2"))))
+		testutil.Must(t, os.CopyFS(filepath.Join(k.dir, fmt.Sprint("raft-n", i)), os.DirFS(filepath.Join(k.dir, "raft-n2"))))
 		k.start(i)
 	}
 	if k.nodes[k.leader()].state.get("b") == nil {
@@ -485,11 +478,11 @@ func TestStartRejectsForeignDirectories(t *testing.T) {
 		}
 	}
 	k.stop(0)
-	must(t, os.WriteFile(filepath.Join(k.dir, "raft-n0", "raft.db"), bytes.Repeat([]byte("junk"), 1<<14), 0o600))
+	testutil.Must(t, os.WriteFile(filepath.Join(k.dir, "raft-n0", "raft.db"), bytes.Repeat([]byte("junk"), 1<<14), 0o600))
 	expect("corrupt")
-	must(t, os.Mkdir(filepath.Join(k.dir, "dledger-n0"), 0o700))
+	testutil.Must(t, os.Mkdir(filepath.Join(k.dir, "dledger-n0"), 0o700))
 	expect("DLedger")
-	must(t, os.Rename(filepath.Join(k.dir, "dledger-n0"), filepath.Join(k.dir, "raft_meta")))
+	testutil.Must(t, os.Rename(filepath.Join(k.dir, "dledger-n0"), filepath.Join(k.dir, "raft_meta")))
 	expect("jRaft")
 }
 
@@ -520,7 +513,7 @@ func TestHostileClientsDisturbNoBroker(t *testing.T) {
 	first.alter(1, 2)
 	for _, input := range []string{"GET /\r\n", "\x00\x10\x00\x00", "\x00\x00\x00\x04\x07\x00\x00\x00", "R\xff\xff", "R\x00\x02{}"} {
 		conn := k.dial(0)
-		must(t, conn.WriteRaw([]byte(input), time.Minute))
+		testutil.Must(t, conn.WriteRaw([]byte(input), time.Minute))
 		_ = conn.NetConn().SetDeadline(time.Now().Add(30 * time.Second))
 		if _, err := io.ReadAll(conn.NetConn()); errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Errorf("%q: the connection stays open", input)

@@ -19,9 +19,9 @@ import (
 // fillDisk makes writes to the open file at path fail until free is called.
 func fillDisk(t *testing.T, path string) (free func()) {
 	path, err := filepath.EvalSymlinks(path)
-	must(t, err)
+	testutil.Must(t, err)
 	entries, err := os.ReadDir("/proc/self/fd")
-	must(t, err)
+	testutil.Must(t, err)
 	for _, entry := range entries {
 		if target, _ := os.Readlink("/proc/self/fd/" + entry.Name()); target != path {
 			continue
@@ -29,9 +29,9 @@ func fillDisk(t *testing.T, path string) (free func()) {
 		fd, _ := strconv.Atoi(entry.Name())
 		saved, dupErr := unix.Dup(fd)
 		full, err := os.OpenFile("/dev/full", os.O_RDWR, 0)
-		must(t, errors.Join(dupErr, err))
-		must(t, errors.Join(unix.Dup3(int(full.Fd()), fd, 0), full.Close()))
-		return func() { must(t, errors.Join(unix.Dup3(saved, fd, 0), unix.Close(saved))) }
+		testutil.Must(t, errors.Join(dupErr, err))
+		testutil.Must(t, errors.Join(unix.Dup3(int(full.Fd()), fd, 0), full.Close()))
+		return func() { testutil.Must(t, errors.Join(unix.Dup3(saved, fd, 0), unix.Close(saved))) }
 	}
 	t.Fatal(path, "is not open")
 	return nil

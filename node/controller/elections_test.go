@@ -26,7 +26,7 @@ func TestElectionsAreListedWithTheirCauses(t *testing.T) {
 	third.awaitMaster(3)
 
 	cluster, err := third.DescribeCluster(t.Context())
-	must(t, err)
+	testutil.Must(t, err)
 	g := cluster.Groups["a"]
 	var got []string
 	for _, e := range g.Elections {
@@ -73,7 +73,7 @@ func TestElectionsAreBoundedAndContinueAnOlderSnapshot(t *testing.T) {
 	s := newState()
 	const older = `{"groups":{"a":{"cluster":"c","replicas":{"1":{"addr":"h:1"},"2":{"addr":"h:2"}},"nextId":3,` +
 		`"master":1,"masterEpoch":1,"set":[1],"setEpoch":1}}}`
-	must(t, s.Restore(io.NopCloser(strings.NewReader(older))))
+	testutil.Must(t, s.Restore(io.NopCloser(strings.NewReader(older))))
 	for epoch := int32(1); epoch <= 2*electionsMax; epoch++ {
 		s.run(command{Op: opElect, Name: "a", MasterEpoch: epoch, Alive: []int64{int64(1 + epoch%2)}, Unclean: true})
 	}

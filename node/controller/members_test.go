@@ -40,7 +40,7 @@ func (k *cluster) change(code wire.RequestCode, i int, want string) {
 	testutil.Eventually(k.t, want, func() bool {
 		response := k.call(k.leader(), code, request, "")
 		var h wire.ControllerMemberResponseHeader
-		must(k.t, wire.DecodeHeader(response, &h))
+		testutil.Must(k.t, wire.DecodeHeader(response, &h))
 		outcome := string(response.Remark) + h.Pending
 		if outcome == "" && want != "complete" {
 			k.t.Fatalf("the change of %s is complete, want %q", request.ID, want)
@@ -137,7 +137,7 @@ func TestOutdatedFilesStillFindTheMembers(t *testing.T) {
 			r := c.raft.Load()
 			conf := r.ReloadableConfig()
 			conf.TrailingLogs = 0
-			must(t, r.ReloadConfig(conf))
+			testutil.Must(t, r.ReloadConfig(conf))
 			testutil.Eventually(t, "a snapshot", func() bool { return k.leader() >= 0 && r.Snapshot().Error() == nil })
 		}
 
@@ -257,7 +257,7 @@ func TestControllersFromAListOfHostsCannotBeChanged(t *testing.T) {
 	o.Config.Hosts = "a,b,c"
 	var err error
 	k.nodes[0], err = Start(o)
-	must(t, err)
+	testutil.Must(t, err)
 	k.listing(2)
 	k.change(addMember, 1, "peregrine.hosts decides")
 }
@@ -281,7 +281,7 @@ func TestFormerLoneControllerNeverLeadsAlone(t *testing.T) {
 	for i := range 3 {
 		k.stop(i)
 	}
-	must(t, wiped.create(floor, newOrigin([]string{"n0"})))
+	testutil.Must(t, wiped.create(floor, newOrigin([]string{"n0"})))
 	k.start(0, all)
 	testutil.Eventually(t, "the rejection of its own vote", func() bool { return k.log.Count("not copied the whole Raft log") > 0 })
 	if k.nodes[0].Status().Leader {
@@ -295,8 +295,8 @@ func TestLogWithoutAnOriginCanChangeItsMembers(t *testing.T) {
 	for i, c := range slices.Clone(k.nodes) {
 		k.stop(i)
 		log, err := openLog(c.logPath())
-		must(t, err)
-		must(t, errors.Join(log.Set([]byte(originKey), nil), log.Close()))
+		testutil.Must(t, err)
+		testutil.Must(t, errors.Join(log.Set([]byte(originKey), nil), log.Close()))
 		k.start(i)
 	}
 	k.add(2)
@@ -324,6 +324,6 @@ func FuzzMembers(f *testing.F) {
 		log := raft.NewInmemStore()
 		conf := raft.DefaultConfig()
 		conf.LocalID = "n0"
-		must(t, raft.BootstrapCluster(conf, log, log, raft.NewDiscardSnapshotStore(), nil, raft.DecodeConfiguration(encoded)))
+		testutil.Must(t, raft.BootstrapCluster(conf, log, log, raft.NewDiscardSnapshotStore(), nil, raft.DecodeConfiguration(encoded)))
 	})
 }

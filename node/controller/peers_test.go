@@ -44,7 +44,7 @@ func TestLaggingFollowerDoesNotDeposeTheSuccessor(t *testing.T) {
 				former, lagging, successor := k.settledRoles()
 				lagging.stall(campaignGap)
 				// The lead goes to the follower with the longer log.
-				must(t, k.nodes[former].raft.Load().Barrier(0).Error())
+				testutil.Must(t, k.nodes[former].raft.Load().Barrier(0).Error())
 				// A heartbeat opens a second connection, whose end the stalled follower can notice.
 				time.Sleep(campaignGap / 2)
 				k.nodes[former].Resign(t.Context())

@@ -30,17 +30,10 @@ func countBytes(disk *faultfs.FS, op faultfs.Op) *atomic.Int64 {
 	return &bytes
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func mustSync(t *testing.T, l *CommitLog) {
 	t.Helper()
 	_, err := l.Sync(l.Wrote())
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 func TestWriteBackPassesEachFullPageOnce(t *testing.T) {
@@ -49,7 +42,7 @@ func TestWriteBackPassesEachFullPageOnce(t *testing.T) {
 	passed := countBytes(disk, faultfs.OpWriteBack)
 	for range 30 { // through several files
 		appendBody(t, l, &Sequence{}, strings.Repeat("x", 9000))
-		must(t, l.WriteBack())
+		testutil.Must(t, l.WriteBack())
 		testutil.Equal(t, "bytes written back", passed.Load(), int64(l.Wrote())&^(sysio.PageSize-1))
 	}
 	testutil.Equal(t, "the durable end", l.Flushed(), 0)
@@ -80,7 +73,7 @@ func TestChangeOfTheFlushModeChangesTheWayOfWriting(t *testing.T) {
 		testutil.Equal(t, "the append used pwrite", pwritten.Load() > 0, isSyncFlush)
 		record := make([]byte, l.Wrote()-at)
 		_, err := l.ReadAt(record, at)
-		must(t, errors.Join(err, message.ParseView(record, &message.View{})))
+		testutil.Must(t, errors.Join(err, message.ParseView(record, &message.View{})))
 	}
 	l.Tick(1 << 30)
 	testutil.Eventually(t, "the prewriter to begin", func() bool { return l.Warm().AheadBytes > 1<<20 })
@@ -107,7 +100,7 @@ func TestZerosAreWrittenOnlyWhileTheyPay(t *testing.T) {
 						appendBody(t, master, queue, strings.Repeat("x", c.recordBytes))
 					}
 					_, err := slave.AppendRaw(master.curData[slave.Wrote():master.Wrote()])
-					must(t, err)
+					testutil.Must(t, err)
 					mustSync(t, master)
 					mustSync(t, slave)
 				}
@@ -212,7 +205,7 @@ func TestLargeFoliosOnlyWhileTheLogGrowsQuickly(t *testing.T) {
 
 		grow(8e6, 500e6)
 		testutil.Equal(t, "read-ahead at 500 MB/s", disk.readsAhead, true)
-		must(t, l.WriteBack())
+		testutil.Must(t, l.WriteBack())
 		testutil.Equal(t, "the end of the writeback", int64(l.Flushed())+passed.Load(), int64(l.Wrote())&^(disk.folioBytes-1))
 		mustSync(t, l)
 		testutil.Equal(t, "splits after a large sync", disk.splits, 0)

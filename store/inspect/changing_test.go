@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // changingFS simulates a running broker. The hooks opens and reads run before those operations,
@@ -65,7 +66,7 @@ func (f liveFile) Size() (int64, error) { return int64(len(f.fs.files[f.name])),
 func (c changingFS) running(t *testing.T) *Directory {
 	t.Helper()
 	d, err := Open(Options{FS: c, Root: "/store", LockHolder: func(string) (bool, int, error) { return true, 1, nil }})
-	must(t, err)
+	testutil.Must(t, err)
 	return d
 }
 
@@ -198,7 +199,7 @@ func TestLogFilesDeletedUnderTheWalk(t *testing.T) {
 			t.Error(f.String())
 		}
 	}})
-	must(t, err)
+	testutil.Must(t, err)
 	if noted != 1 || r.Records == 0 {
 		t.Errorf("%d files were deleted under the walk, %+v", noted, r)
 	}
@@ -227,7 +228,7 @@ func TestQueueAndIndexFilesDeletedUnderTheWalk(t *testing.T) {
 			t.Error(f.String())
 		}
 	}})
-	must(t, err)
+	testutil.Must(t, err)
 	if _, all := verify(t, whole); found != 1 || r.Records == 0 || r.Records >= all.Records || r.Expired < 200 {
 		t.Errorf("%d findings, %+v of %+v", found, r, all)
 	}

@@ -49,10 +49,10 @@ func TestExtFilesAreChecked(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			root := testutil.Unpack(t, "../testdata/ext-5.5.0.tar.gz", t.TempDir())
 			if test.corruption != nil {
-				must(t, test.corruption(t, root))
+				testutil.Must(t, test.corruption(t, root))
 			}
 			d, err := Open(Options{FS: readOnly{t: t}, Root: root, WithoutIndex: true, ExtFileBytes: 1024})
-			must(t, err)
+			testutil.Must(t, err)
 			found, report := verify(t, d)
 			if len(found) != len(test.want) {
 				t.Errorf("%d findings: %v", len(found), found)
@@ -66,7 +66,7 @@ func TestExtFilesAreChecked(t *testing.T) {
 				t.Errorf("%+v", report)
 			}
 			problems := 0
-			must(t, d.Units(Filter{}, 0, func(u QueueUnit) bool {
+			testutil.Must(t, d.Units(Filter{}, 0, func(u QueueUnit) bool {
 				switch {
 				case u.Ext == nil:
 					t.Errorf("%+v names no ext unit", u)

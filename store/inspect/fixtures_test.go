@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store/format"
 )
 
 // Verification finds the corruption in each fixture.
 func TestCorruptApacheDirectories(t *testing.T) {
 	packed, err := filepath.Glob(filepath.Join("..", "testdata", "corrupt", "*.tar.gz"))
-	must(t, err)
+	testutil.Must(t, err)
 	if len(packed) != 35 {
 		t.Fatalf("found %d fixtures, want 35", len(packed))
 	}
@@ -55,7 +56,7 @@ func TestTagHashInPlaceOfDeliveryTimeIsReported(t *testing.T) {
 		}
 		phy := format.DecodeUnit(b).Phy
 		var v message.View
-		must(t, message.ParseView(m.files[fmt.Sprintf("commitlog/%020d", phy-phy%65536)][phy%65536:], &v))
+		testutil.Must(t, message.ParseView(m.files[fmt.Sprintf("commitlog/%020d", phy-phy%65536)][phy%65536:], &v))
 		m.edit(name, 0, unitBytesOf(int64(phy), v.Size, int64(v.TagsCode())))
 		changed++
 	}

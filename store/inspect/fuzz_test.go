@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store/format"
 )
 
@@ -104,43 +105,43 @@ func FuzzDirectory(f *testing.F) {
 			m.files["abort"] = []byte("1")
 		}
 		d, err := Open(Options{FS: m, Root: "/store", SegmentBytes: 1024, QueueFileBytes: 80})
-		must(t, err)
+		testutil.Must(t, err)
 		found := 0
 		r, err := d.Verify(VerifyOptions{Found: func(f Finding) { found++; _ = f.String() }, Corrupt: func(x Corruption) {
 			lost, err := d.LostUnits(x.Phy, x.Phy+message.PhyOffset(x.Bytes), 100)
-			must(t, err)
+			testutil.Must(t, err)
 			if x.Bytes <= 0 || len(lost) > 100 {
 				t.Errorf("%+v, %d units", x, len(lost))
 			}
 			_, _, err = d.Neighbours(x.Topic, x.Queue, x.Offset, x.Phy)
-			must(t, err)
+			testutil.Must(t, err)
 		}, Queue: func(e QueueEnd) {
 			if e.Dir == nil {
 				return
 			}
 			kept, err := d.AssignedEnd(e.Dir, message.PhyOffset(2048))
-			must(t, err)
+			testutil.Must(t, err)
 			if kept < 0 || kept > 8 {
 				t.Errorf("offsets up to %d", kept)
 			}
 		}})
-		must(t, err)
+		testutil.Must(t, err)
 		if int64(found) != r.Findings+r.Notes || r.Records > 6 {
 			t.Errorf("%d findings told, %+v", found, r)
 		}
 		from, to, err := d.DataAfter(r.End)
-		must(t, err)
+		testutil.Must(t, err)
 		if from > to || to-from > 1024 {
 			t.Errorf("%d to %d after the end, %d", from, to, r.End)
 		}
 		_, err = d.Summarize()
-		must(t, err)
+		testutil.Must(t, err)
 		records := 0
-		must(t, d.Records(Filter{}, 0, func(Record) bool { records++; return records < 100 }))
+		testutil.Must(t, d.Records(Filter{}, 0, func(Record) bool { records++; return records < 100 }))
 		if records == 100 {
 			t.Error("more records listed than the files can hold")
 		}
-		must(t, d.Units(Filter{}, 0, func(QueueUnit) bool { return true }))
-		must(t, d.IndexItems(Filter{}, 0, func(IndexLine) bool { return true }))
+		testutil.Must(t, d.Units(Filter{}, 0, func(QueueUnit) bool { return true }))
+		testutil.Must(t, d.IndexItems(Filter{}, 0, func(IndexLine) bool { return true }))
 	})
 }

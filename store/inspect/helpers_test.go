@@ -31,13 +31,6 @@ func (r readOnly) OpenFile(path string, flag int, perm fs.FileMode) (sysio.File,
 
 func (r readOnly) ReadDir(path string) ([]sysio.Info, error) { return sysio.OS{}.ReadDir(path) }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // memFS is a read-only file system with a store directory at /store.
 type memFS struct {
 	sysio.FS
@@ -108,7 +101,7 @@ func (m memFS) remove(name string) {
 func (m memFS) open(t testing.TB) *Directory {
 	t.Helper()
 	d, err := Open(Options{FS: m, Root: "/store"})
-	must(t, err)
+	testutil.Must(t, err)
 	return d
 }
 
@@ -138,7 +131,7 @@ func verify(t testing.TB, d *Directory) ([]Finding, Report) {
 	t.Helper()
 	var all []Finding
 	r, err := d.Verify(VerifyOptions{Found: func(f Finding) { all = append(all, f) }})
-	must(t, err)
+	testutil.Must(t, err)
 	return all, r
 }
 

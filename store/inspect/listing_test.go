@@ -9,12 +9,13 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 func TestRecordsAndUnitsAreListed(t *testing.T) {
 	d := fixture(t, "clean-5.5.0").open(t)
 	count := func(place Filter, from int64) (n int, first Record) {
-		must(t, d.Records(place, message.PhyOffset(from), func(r Record) bool {
+		testutil.Must(t, d.Records(place, message.PhyOffset(from), func(r Record) bool {
 			if n++; n == 1 {
 				first = r
 			}
@@ -35,17 +36,17 @@ func TestRecordsAndUnitsAreListed(t *testing.T) {
 		}
 	}
 	units := 0
-	must(t, d.Units(Filter{Topic: "FixA"}, 40, func(u QueueUnit) bool { units++; return true }))
+	testutil.Must(t, d.Units(Filter{Topic: "FixA"}, 40, func(u QueueUnit) bool { units++; return true }))
 	if units != 460+5+5 {
 		t.Errorf("%d units of FixA from offset 40 on", units)
 	}
 	units = 0
-	must(t, d.Units(Filter{}, 0, func(u QueueUnit) bool { units++; return units < 3 }))
+	testutil.Must(t, d.Units(Filter{}, 0, func(u QueueUnit) bool { units++; return units < 3 }))
 	if units != 3 {
 		t.Errorf("%d units after the third was enough", units)
 	}
 	items := 0
-	must(t, d.IndexItems(Filter{}, 0, func(l IndexLine) bool {
+	testutil.Must(t, d.IndexItems(Filter{}, 0, func(l IndexLine) bool {
 		if items++; l.Key == "" || l.Problem != "" {
 			t.Errorf("%+v", l)
 		}
@@ -55,7 +56,7 @@ func TestRecordsAndUnitsAreListed(t *testing.T) {
 		t.Errorf("%d index items", items)
 	}
 	r, err := d.RecordAt(13083)
-	must(t, err)
+	testutil.Must(t, err)
 	if r.MsgID != "7F00000100002E87000000000000331B" || r.Tags == "" || r.Properties == "" || r.BodyHead == "" {
 		t.Errorf("%+v", r)
 	}
@@ -72,15 +73,15 @@ func TestNotAStoreDirectory(t *testing.T) {
 	if _, err := Open(Options{FS: readOnly{t: t}, Root: filepath.Join(root, "none")}); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("no directory: %v", err)
 	}
-	must(t, os.Mkdir(filepath.Join(root, "commitlog"), 0o755))
+	testutil.Must(t, os.Mkdir(filepath.Join(root, "commitlog"), 0o755))
 	d, err := Open(Options{FS: readOnly{t: t}, Root: root, LockHolder: sysio.LockState})
-	must(t, err)
+	testutil.Must(t, err)
 	all, r := verify(t, d)
 	if len(all) != 0 || r.Records != 0 {
 		t.Errorf("a new directory: %v %+v", all, r)
 	}
 	s, err := d.Summarize()
-	must(t, err)
+	testutil.Must(t, err)
 	if s.First != nil || s.End != 0 {
 		t.Errorf("%+v", s)
 	}

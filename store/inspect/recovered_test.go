@@ -25,7 +25,7 @@ func recoverStore(t *testing.T, fsys sysio.FS, root string, lines io.Writer) err
 	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
 		"maxHashSlotNum=200", "maxIndexNum=1000",
 		"fileReservedTime=876000"}, func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	s, err := store.Open(store.Options{FS: fsys, Config: cfg, Logger: slog.New(slog.NewTextHandler(lines, nil))})
 	if err != nil {
 		return err
@@ -76,19 +76,19 @@ func TestRecoveredDirectoriesVerify(t *testing.T) {
 		fsys, root := faultfs.New(), "/store"
 		for name, b := range m.files {
 			path := filepath.Join(root, name)
-			must(t, fsys.MkdirAll(filepath.Dir(path), 0o755))
-			must(t, base.WriteSynced(fsys, path, string(b)))
+			testutil.Must(t, fsys.MkdirAll(filepath.Dir(path), 0o755))
+			testutil.Must(t, base.WriteSynced(fsys, path, string(b)))
 		}
 		before, _ := verify(t, m.open(t))
 		var lines testutil.Log
-		must(t, recoverStore(t, fsys, root, &lines))
+		testutil.Must(t, recoverStore(t, fsys, root, &lines))
 		for _, f := range before {
 			if want := startLine(&f); want != "" && !strings.Contains(lines.String(), want) {
 				t.Errorf("%s: no line of the start has %s:\n%s", c.name, want, lines.String())
 			}
 		}
 		d, err := Open(Options{FS: fsys, Root: root})
-		must(t, err)
+		testutil.Must(t, err)
 		all, r := verify(t, d)
 		for _, f := range all {
 			if f.Level == Fault && f.Kind != KindRecord && f.Kind != KindLogCorrupt && f.Kind != KindApache {

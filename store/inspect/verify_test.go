@@ -293,7 +293,7 @@ func TestExpiredRecordsAreNoFindings(t *testing.T) {
 		t.Errorf("%+v", r)
 	}
 	s, err := m.open(t).Summarize()
-	must(t, err)
+	testutil.Must(t, err)
 	for _, q := range s.Queues {
 		if q.Topic == "FixA" && q.Queue == 0 && (q.Min == 0 || q.Max != 500) {
 			t.Errorf("FixA queue 0: %+v", q)
@@ -305,7 +305,7 @@ func TestExpiredRecordsAreNoFindings(t *testing.T) {
 func TestRecordsInBodiesAreNotFound(t *testing.T) {
 	m := fixture(t, "clean-5.5.0")
 	var large Record
-	must(t, m.open(t).Records(Filter{Topic: "FixB"}, 0, func(r Record) bool {
+	testutil.Must(t, m.open(t).Records(Filter{Topic: "FixB"}, 0, func(r Record) bool {
 		large = r
 		return r.BodyBytes < 40000
 	}))
@@ -332,9 +332,9 @@ func TestDistantFileNames(t *testing.T) {
 		t.Errorf("%+v, %d findings", r, len(all))
 	}
 	_, err := m.open(t).Summarize()
-	must(t, err)
-	must(t, m.open(t).Records(Filter{}, 0, func(Record) bool { return true }))
-	must(t, m.open(t).Units(Filter{}, 0, func(QueueUnit) bool { return true }))
+	testutil.Must(t, err)
+	testutil.Must(t, m.open(t).Records(Filter{}, 0, func(Record) bool { return true }))
+	testutil.Must(t, m.open(t).Units(Filter{}, 0, func(QueueUnit) bool { return true }))
 }
 
 func TestApacheStartsWithAGapInAQueue(t *testing.T) {

@@ -11,30 +11,24 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/kv"
 	"peregrine/store/kv/pebbledb"
 )
 
 const queueDir = "/data/consumequeue/T/0"
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func mount(t *testing.T, disk sysio.FS) *FS {
 	f := New(disk, "/data")
-	must(t, f.Mount(pebbledb.Open, slog.New(slog.DiscardHandler)))
+	testutil.Must(t, f.Mount(pebbledb.Open, slog.New(slog.DiscardHandler)))
 	t.Cleanup(func() { _ = f.Close() })
-	must(t, f.MkdirAll(queueDir, sysio.DirMode))
+	testutil.Must(t, f.MkdirAll(queueDir, sysio.DirMode))
 	return f
 }
 
 func openFile(t *testing.T, f sysio.FS, path string) sysio.File {
 	opened, err := f.OpenFile(path, os.O_RDWR|os.O_CREATE, sysio.FileMode)
-	must(t, err)
+	testutil.Must(t, err)
 	return opened
 }
 
@@ -46,21 +40,21 @@ func TestFileAgainstAModel(t *testing.T) {
 		f := mount(t, disk)
 		opened := openFile(t, f, queueDir+"/a").(*file)
 		_, err := openFile(t, f, queueDir+"/b").WriteAt([]byte("another file"), 0)
-		must(t, err)
+		testutil.Must(t, err)
 		resize := func(n int) { want = append(want, make([]byte, max(0, n-len(want)))...)[:n] }
 		for range 300 {
 			at, n := r.IntN(20_000), 1+r.IntN(1<<r.IntN(14))
 			switch r.IntN(10) {
 			case 0:
-				must(t, opened.Truncate(int64(at)))
+				testutil.Must(t, opened.Truncate(int64(at)))
 				resize(at)
 			case 1:
-				must(t, opened.PunchHole(int64(at), int64(n)))
+				testutil.Must(t, opened.PunchHole(int64(at), int64(n)))
 				clear(want[min(at, len(want)):min(at+n, len(want))])
 			default:
 				data := bytes.Repeat([]byte{byte(1 + r.IntN(255))}, n)
 				_, err := opened.WriteAt(data, int64(at))
-				must(t, err)
+				testutil.Must(t, err)
 				resize(max(len(want), at+n))
 				copy(want[at:], data)
 			}
@@ -73,7 +67,7 @@ func TestFileAgainstAModel(t *testing.T) {
 				t.Fatalf("NextData(%d) = %d, %v", at, next, err)
 			}
 		}
-		must(t, opened.Sync())
+		testutil.Must(t, opened.Sync())
 		disk = disk.PowerCut(r)
 	}
 }
@@ -82,9 +76,9 @@ func TestRenameAndRemove(t *testing.T) {
 	disk := faultfs.New()
 	f := mount(t, disk)
 	opened := openFile(t, f, queueDir+"/a")
-	must(t, f.Rename(queueDir, queueDir+".batch"))
+	testutil.Must(t, f.Rename(queueDir, queueDir+".batch"))
 	_, err := opened.WriteAt([]byte("data"), 0)
-	must(t, errors.Join(err, opened.Sync()))
+	testutil.Must(t, errors.Join(err, opened.Sync()))
 	if f.Remove(queueDir+".batch") == nil || f.Rename(queueDir+".batch", "/data/out") == nil {
 		t.Error("removed a directory with a file, or moved it out")
 	}
@@ -94,7 +88,7 @@ func TestRenameAndRemove(t *testing.T) {
 	if size, _ := opened.Size(); size != 4 {
 		t.Errorf("the renamed file has %d bytes", size)
 	}
-	must(t, f.Remove(queueDir+".batch/a"))
+	testutil.Must(t, f.Remove(queueDir+".batch/a"))
 	if _, err := opened.ReadAt(make([]byte, 4), 0); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("reading a removed file: %v", err)
 	}
@@ -107,19 +101,19 @@ func TestCorruptTableIsDiscarded(t *testing.T) {
 	data := make([]byte, 200_000)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	_, err := openFile(t, f, queueDir+"/a").WriteAt(data, 0)
-	must(t, errors.Join(err, f.sync(), f.Close()))
+	testutil.Must(t, errors.Join(err, f.sync(), f.Close()))
 	entries, _ := disk.ReadDir(Dir("/data"))
 	for _, e := range entries {
 		if e.Size > 150_000 && e.Name[len(e.Name)-4:] == ".sst" {
 			_, err = openFile(t, disk, Dir("/data")+"/"+e.Name).WriteAt([]byte("damage"), 100_000)
-			must(t, err)
+			testutil.Must(t, err)
 		}
 	}
 	f = mount(t, disk)
 	if _, err := openFile(t, f, queueDir+"/a").ReadAt(data, 0); !errors.Is(err, kv.ErrCorrupt) || f.Stats().Healthy {
 		t.Errorf("read: %v", err)
 	}
-	must(t, f.Close())
+	testutil.Must(t, f.Close())
 	if _, err := mount(t, disk).Stat(queueDir + "/a"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the file is still there: %v", err)
 	}
@@ -128,8 +122,8 @@ func TestCorruptTableIsDiscarded(t *testing.T) {
 func TestMountOnAFullDisk(t *testing.T) {
 	disk := faultfs.New()
 	f := mount(t, disk)
-	must(t, errors.Join(f.sync(), f.Close()))
+	testutil.Must(t, errors.Join(f.sync(), f.Close()))
 	usage, _ := disk.DiskUsage("/data")
 	disk.SetCapacity(usage.Used, 0)
-	must(t, mount(t, disk).Close())
+	testutil.Must(t, mount(t, disk).Close())
 }

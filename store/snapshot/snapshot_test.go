@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/internal/base"
 	"peregrine/store/storetest"
@@ -51,19 +52,12 @@ func merged(trees ...tree) tree {
 	return all
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func diskWith(t testing.TB, trees ...tree) *faultfs.FS {
 	disk := faultfs.New()
 	for name, content := range merged(trees...) {
 		path := filepath.Join(root, name)
-		must(t, base.MakeDir(disk, filepath.Dir(path)))
-		must(t, sysio.AtomicWriteFile(disk, path, []byte(content), false))
+		testutil.Must(t, base.MakeDir(disk, filepath.Dir(path)))
+		testutil.Must(t, sysio.AtomicWriteFile(disk, path, []byte(content), false))
 	}
 	return disk
 }
@@ -71,7 +65,7 @@ func diskWith(t testing.TB, trees ...tree) *faultfs.FS {
 // contents returns all files but the tombstones.
 func contents(t testing.TB, disk sysio.FS, dir string) tree {
 	entries, err := disk.ReadDir(filepath.Join(root, dir))
-	must(t, err)
+	testutil.Must(t, err)
 	all := tree{}
 	for _, e := range entries {
 		name := filepath.Join(dir, e.Name)
@@ -79,7 +73,7 @@ func contents(t testing.TB, disk sysio.FS, dir string) tree {
 			maps.Copy(all, contents(t, disk, name))
 		} else if !strings.HasPrefix(name, datadir.TombstonesName) && !strings.HasSuffix(name, sysio.TempSuffix) {
 			data, err := sysio.ReadFile(disk, filepath.Join(root, name))
-			must(t, err)
+			testutil.Must(t, err)
 			all[name] = string(data)
 		}
 	}
@@ -96,13 +90,13 @@ var queues = []Queue{{Topic: "T", ID: 3, Next: 5}, {Topic: "%LMQ%a", Next: 7, Li
 func masterStream(t testing.TB) []byte {
 	var stream bytes.Buffer
 	w := NewWriter(&stream, Header{History: "h", From: 100})
-	must(t, masterSource(t).EachFile(t.Context(), ForReplica, w.File))
+	testutil.Must(t, masterSource(t).EachFile(t.Context(), ForReplica, w.File))
 	for _, q := range queues {
 		_ = w.Queue(q)
 	}
 	_ = w.Tombstone("Gone", 50)
 	_ = w.Tombstone("Both", 60)
-	must(t, w.End(150, 200))
+	testutil.Must(t, w.End(150, 200))
 	return stream.Bytes()
 }
 
@@ -130,21 +124,21 @@ func TestInstallationIsAtomic(t *testing.T) {
 		if !links {
 			disk.Inject(faultfs.Fault{Op: faultfs.OpLink, Err: errors.ErrUnsupported})
 		}
-		must(t, datadir.WriteTombstones(disk, root, map[string]datadir.Tombstone{"Both": {At: 300, Time: 9}}))
+		testutil.Must(t, datadir.WriteTombstones(disk, root, map[string]datadir.Tombstone{"Both": {At: 300, Time: 9}}))
 		d := Dir{FS: disk, Root: root}
-		must(t, d.MarkIncomplete())
+		testutil.Must(t, d.MarkIncomplete())
 		before, after := contents(t, disk, "."), merged(masterState, slaveOnly)
 		stream := masterStream(t)
 
 		uncommitted := crashImages(disk, r, func() {
 			staged, err := d.Stage(bytes.NewReader(stream), ForReplica, nil)
-			must(t, err)
+			testutil.Must(t, err)
 			var got []Queue
-			must(t, staged.EachQueue(func(q Queue) error { got = append(got, q); return nil }))
+			testutil.Must(t, staged.EachQueue(func(q Queue) error { got = append(got, q); return nil }))
 			if !slices.Equal(got, queues) || staged.Header != (Header{"h", 100}) || staged.Confirmed != 150 || staged.End != 200 {
 				t.Errorf("staged %+v and %+v", staged.Manifest, got)
 			}
-			must(t, staged.Commit())
+			testutil.Must(t, staged.Commit())
 		})
 		committed := crashImages(disk, r, func() {
 			if history, err := finish(disk, false); history != "h" || err != nil {
@@ -153,7 +147,7 @@ func TestInstallationIsAtomic(t *testing.T) {
 		})
 		for i, image := range slices.Concat(uncommitted, committed) {
 			_, err := finish(image, true)
-			must(t, err)
+			testutil.Must(t, err)
 			got := contents(t, image.PowerCut(r), ".")
 			if i < len(uncommitted) && maps.Equal(got, before) {
 				continue
@@ -173,12 +167,12 @@ func TestDiscardIsRepeatable(t *testing.T) {
 		"commitlog/00000000000000000000": "log", "consumequeue/T/0/00000000000000000000": "units", "index/1": "keys", "checkpoint": "1",
 		"peregrine.state": "1", "peregrine.timers/1.run": "run", "config/stateLog.json": "old", "consumequeue_kv/light/1": "db",
 	}), rand.New(rand.NewPCG(1, 2))
-	must(t, Dir{FS: disk, Root: root}.RequestDiscard())
+	testutil.Must(t, Dir{FS: disk, Root: root}.RequestDiscard())
 	for i, image := range crashImages(disk, r, func() { _, _ = finish(disk, true) }) {
 		if _, err := finish(image, false); !errors.Is(err, base.ErrRefused) {
 			t.Fatalf("crash %d: it opens as a master: %v", i, err)
 		}
-		must(t, image.SyncDir(root)) // as an open does when it writes the abort file
+		testutil.Must(t, image.SyncDir(root)) // as an open does when it writes the abort file
 		if got := contents(t, image.PowerCut(r), "."); !maps.Equal(got, kept) {
 			t.Fatalf("crash %d: files %q", i, got)
 		}
@@ -208,9 +202,9 @@ func TestDamagedSnapshotIsDiscarded(t *testing.T) {
 
 	for _, lost := range []string{"0", manifestName} {
 		staged, err := d.Stage(bytes.NewReader(stream), ForReplica, nil)
-		must(t, err)
-		must(t, staged.Commit())
-		must(t, base.SetLength(disk, d.path(stageName, lost), 3))
+		testutil.Must(t, err)
+		testutil.Must(t, staged.Commit())
+		testutil.Must(t, base.SetLength(disk, d.path(stageName, lost), 3))
 		if history, err := finish(disk, true); history != "" || err != nil || !maps.Equal(contents(t, disk, "."), before) {
 			t.Errorf("with a short %s: installed %q: %v", lost, history, err)
 		}
@@ -272,7 +266,7 @@ func TestHostileSnapshotIsRefused(t *testing.T) {
 func TestTierGetsNoPasswords(t *testing.T) {
 	t.Parallel()
 	var got []string
-	must(t, masterSource(t).EachFile(t.Context(), ForTier, func(f *File) error { got = append(got, f.Path); return nil }))
+	testutil.Must(t, masterSource(t).EachFile(t.Context(), ForTier, func(f *File) error { got = append(got, f.Path); return nil }))
 	if slices.Contains(got, usersPath) || !slices.Contains(got, "namesrv/kvConfig.json") || slices.Contains(got, "brokerIdentity") {
 		t.Errorf("the tier gets %q", got)
 	}
@@ -291,14 +285,14 @@ func FuzzStage(f *testing.F) {
 		}
 		disk := diskWith(t, slaveOnly)
 		staged, err := Dir{FS: disk, Root: root}.Stage(streamOf(frames...), ForReplica, nil)
-		must(t, err)
-		must(t, staged.Commit())
+		testutil.Must(t, err)
+		testutil.Must(t, staged.Commit())
 		_, err = finish(disk, false)
-		must(t, err)
+		testutil.Must(t, err)
 		got := contents(t, disk, ".")
 		if len(got) != len(slaveOnly)+len(m.Files) || !maps.Equal(merged(got, slaveOnly), got) {
 			t.Errorf("installed %q", got)
 		}
-		must(t, datadir.RaiseTombstones(disk, root, map[string]message.PhyOffset{}))
+		testutil.Must(t, datadir.RaiseTombstones(disk, root, map[string]message.PhyOffset{}))
 	})
 }

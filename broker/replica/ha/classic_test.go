@@ -116,7 +116,7 @@ func TestRecreatedTopicReplacesTheOldOneOnTheSlave(t *testing.T) {
 	for round := range 3 {
 		master.expectAck(master.put(10-2*round, fmt.Sprint("generation ", round)))
 		slave.expectCopy(master)
-		must(t, master.Store.DeleteTopic("T"))
+		testutil.Must(t, master.Store.DeleteTopic("T"))
 	}
 	master.put(2, "last")
 	slave.expectCopy(master)
@@ -132,7 +132,7 @@ func TestRecreatedTopicWaitsForRoomOnTheSlave(t *testing.T) {
 	master.expectAck(master.put(10, "old"))
 	slave.expectCopy(master)
 	slave.disk.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "peregrine.deleted*", Err: syscall.ENOSPC, Times: 1})
-	must(t, master.Store.DeleteTopic("T"))
+	testutil.Must(t, master.Store.DeleteTopic("T"))
 	master.put(2, "new")
 	slave.expectCopy(master)
 }
@@ -157,7 +157,7 @@ func TestOnlyAValidReportAcknowledges(t *testing.T) {
 	} {
 		p := connect(t, addr, 0)
 		_, err := p.Write(input)
-		must(t, err)
+		testutil.Must(t, err)
 		expectClosed(t, p)
 	}
 	master.expectNoAck(1)
@@ -205,7 +205,7 @@ func TestSyncMasterWaitsOnceItsFirstSlaveIsNearTheEnd(t *testing.T) {
 
 	for disk, want := range map[*faultfs.FS]int{master.disk: 1, faultfs.New(): 0} {
 		restarted := newNode(t, []string{"brokerRole=SYNC_MASTER"}).Config
-		must(t, RecallSlave(disk, restarted))
+		testutil.Must(t, RecallSlave(disk, restarted))
 		if got := restarted.SlaveAcks(); got != want {
 			t.Errorf("after a restart, sends wait for %d slaves, want %d", got, want)
 		}
@@ -264,7 +264,7 @@ func TestSilenceClosesBothSides(t *testing.T) {
 	expectClosed(t, p)
 
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
+	testutil.Must(t, err)
 	defer silent.Close()
 	slave := newNode(t, classicSlave, "haHousekeepingInterval=50")
 	slave.follow(0, Upstream{HAAddr: silent.Addr().String()})

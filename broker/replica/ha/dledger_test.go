@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/store/storetest"
 )
@@ -22,7 +23,7 @@ func dledgerMember(t *testing.T, terms ...[]int64) *node {
 		if rest := segment - at%segment; rest < 1200 {
 			entry = be.AppendUint32(be.AppendUint32(nil, 1<<32-1), uint32(rest))
 			_, err := n.Store.CommitLog().AppendRaw(entry)
-			must(t, err)
+			testutil.Must(t, err)
 			at += rest
 		}
 		r.QueueOffset = message.QueueOffset(i)
@@ -37,7 +38,7 @@ func dledgerMember(t *testing.T, terms ...[]int64) *node {
 		be.PutUint64(entry[24:], uint64(at))
 		be.PutUint32(entry[44:], uint32(len(record)))
 		_, err := n.Store.CommitLog().AppendRaw(append(entry, record...))
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	return n
 }
@@ -49,7 +50,7 @@ var AdoptDLedger func(*Epochs, *store.Store) (message.PhyOffset, error)
 
 func (n *node) adopt() {
 	end, err := AdoptDLedger(n.Epochs, n.Store)
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	if end < n.Store.Wrote() {
 		n.reopen()
 	}
@@ -66,7 +67,7 @@ func TestDLedgerMembersConverge(t *testing.T) {
 		t.Log(name)
 		if leader.master == nil {
 			leader.adopt()
-			must(t, leader.Engine.WaitDurable(leader.Store.Wrote(), time.Time{}))
+			testutil.Must(t, leader.Engine.WaitDurable(leader.Store.Wrote(), time.Time{}))
 			(&controller{group: Group{Epoch: leader.Epochs.Last().Number}}).elect(leader, 1)
 		}
 		member.adopt()
@@ -88,11 +89,11 @@ func TestDLedgerMembersConverge(t *testing.T) {
 func TestDLedgerMembersThatBeginInDifferentTermsConverge(t *testing.T) {
 	leader, member := dledgerMember(t, term(1, 20), term(2, 30), term(3, 1)), dledgerMember(t, term(1, 20), term(2, 40))
 	member.Engine.Gate().Confirm(2 * segment)
-	must(t, member.Engine.WaitDurable(member.Store.Wrote(), time.Time{}))
-	must(t, member.Engine.WaitDispatched(2*segment, time.Time{}))
+	testutil.Must(t, member.Engine.WaitDurable(member.Store.Wrote(), time.Time{}))
+	testutil.Must(t, member.Engine.WaitDispatched(2*segment, time.Time{}))
 	for range 2 {
 		deleted, err := member.Store.CommitLog().DeleteOldest(false)
-		must(t, err)
+		testutil.Must(t, err)
 		deleted.Close()
 	}
 	leader.adopt()
@@ -105,7 +106,7 @@ func TestRecordsAfterADLedgerLogGetTheHighestEpoch(t *testing.T) {
 	n := dledgerMember(t, term(1, 20))
 	end := n.Store.Wrote()
 	n.Engine.Gate().Confirm(end)
-	must(t, n.Engine.WaitDispatched(end, time.Time{}))
+	testutil.Must(t, n.Engine.WaitDispatched(end, time.Time{}))
 	n.Store.CommitLog().SetReplica(false)
 	n.put(1, "from a single broker")
 	n.adopt()

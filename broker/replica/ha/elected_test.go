@@ -40,7 +40,7 @@ func TestDeposedMasterAcknowledgesNothingAndIsTruncated(t *testing.T) {
 	}
 
 	old.reopen()
-	must(t, old.Engine.WaitDispatched(old.Store.Confirmed(), time.Time{}))
+	testutil.Must(t, old.Engine.WaitDispatched(old.Store.Confirmed(), time.Time{}))
 	if q := old.Store.Queue("T", 0); q.Max() != 150 || old.Store.Wrote() != end {
 		t.Fatalf("after a restart %d messages are visible, and the log ends at %d of %d", q.Max(), old.Store.Wrote(), end)
 	}
@@ -90,7 +90,7 @@ func TestLogsWithoutACommonEpochStayApart(t *testing.T) {
 func TestClassicDirectoriesJoinAController(t *testing.T) {
 	upgrade := func(n *node) *node {
 		n.stop()
-		must(t, n.Engine.WaitDurable(n.Store.Wrote(), time.Time{}))
+		testutil.Must(t, n.Engine.WaitDurable(n.Store.Wrote(), time.Time{}))
 		upgraded := newNode(t, elected)
 		upgraded.disk = n.disk.Kill()
 		upgraded.reopen()
@@ -132,7 +132,7 @@ func TestSendsWaitForAMemberWhoseAdditionIsUnknown(t *testing.T) {
 
 	var g Group
 	c.with(func() { g, c.respond = c.group, nil })
-	must(t, master.master.Assign(g))
+	testutil.Must(t, master.master.Assign(g))
 	c.expectMembers(t, 1)
 	master.expectAck(end)
 }
@@ -224,7 +224,7 @@ func TestStreamCarriesTheEpochOfAMasterThatIsElectedAgain(t *testing.T) {
 		if starts = append(starts, master.Store.Wrote()); len(starts) == 3 {
 			master.trim(3) // the first epoch
 		}
-		must(t, master.master.Assign(g))
+		testutil.Must(t, master.master.Assign(g))
 		master.put(count, "message")
 		c.expectMembers(t, 1, 2)
 		testutil.Eventually(t, "the slave's epoch", func() bool { return slave.Epochs.Last() == master.Epochs.Last() })
@@ -273,7 +273,7 @@ func TestOutdatedAssignmentDoesNotShrinkTheSet(t *testing.T) {
 	testutil.Eventually(t, "the response", func() bool { return master.master.Status().InSync == 2 })
 	c.with(func() { c.down = true })
 	slave.stop()
-	must(t, master.master.Assign(master.master.Group)) // as at the election
+	testutil.Must(t, master.master.Assign(master.master.Group)) // as at the election
 	master.expectNoAck(master.put(1, "message"))
 }
 
@@ -282,7 +282,7 @@ func TestSlaveHidesWhatItsMasterHasNotConfirmed(t *testing.T) {
 	testutil.Eventually(t, "the response", func() bool { return master.master.Status().InSync == 2 })
 	c.with(func() { c.down = true })
 	confirmed := master.Store.Wrote()
-	must(t, master.master.Assign(Group{Self: 1, Epoch: 1, Members: []int64{1, 2, 3}, SetEpoch: 99}))
+	testutil.Must(t, master.master.Assign(Group{Self: 1, Epoch: 1, Members: []int64{1, 2, 3}, SetEpoch: 99}))
 	for range 2 { // the slave is done with the first message when it appends the second
 		end := master.put(1, "message")
 		testutil.Eventually(t, "the copy", func() bool { return slave.Store.Wrote() == end })
@@ -342,7 +342,7 @@ func TestReportsOfAnEarlierEpochConfirmNothing(t *testing.T) {
 	testutil.Eventually(t, "the packet", func() bool { return master.master.Status().Slaves[0].Sent == end })
 	p.report(end)
 	testutil.Eventually(t, "the report", func() bool { return master.master.Status().Slaves[0].Acked == end })
-	must(t, master.master.Assign(Group{Self: 1, Epoch: 3, Members: []int64{1, 2}, SetEpoch: 99}))
+	testutil.Must(t, master.master.Assign(Group{Self: 1, Epoch: 3, Members: []int64{1, 2}, SetEpoch: 99}))
 	master.expectNoAck(end)
 }
 
@@ -375,13 +375,13 @@ func TestLeaseCountsFromTheProbe(t *testing.T) {
 	var probe header
 	for b := make([]byte, p.p.headerBytes()); probe.offset != probeOffset; probe, _ = p.p.parseHeader(b) {
 		_, err := io.ReadFull(p, b)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	master.awaitLease("the end of the lease", func(end time.Time) bool { return time.Until(end) < -time.Second/2 })
 
 	// Neither a late echo nor a report renews it.
 	_, err := p.Write(appendEcho(nil, int64(probe.confirm)))
-	must(t, err)
+	testutil.Must(t, err)
 	end, before := master.put(1, "message"), time.Now()
 	testutil.Eventually(t, "the packet", func() bool { return master.master.Status().Slaves[0].Sent == end })
 	p.report(end)
@@ -414,7 +414,7 @@ func TestIdleSlaveIsInSyncWhenALongProposalEnds(t *testing.T) {
 
 		var g Group
 		c.with(func() { g = c.group })
-		must(t, master.master.Assign(g))
+		testutil.Must(t, master.master.Assign(g))
 		if got := master.master.Status().InSync; got != 2 {
 			t.Errorf("%d replicas are in sync, want 2", got)
 		}

@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/format"
 )
 
@@ -55,7 +56,7 @@ const apacheEpochs = "5\n1253684485\n1-0\n2-17704293\n7-19472876\n8-21982633\n9-
 
 func TestEpochFile(t *testing.T) {
 	list, err := parseEpochs([]byte(apacheEpochs))
-	if must(t, err); string(encodeEpochs(list)) != apacheEpochs {
+	if testutil.Must(t, err); string(encodeEpochs(list)) != apacheEpochs {
 		t.Errorf("%q", encodeEpochs(list))
 	}
 	for _, text := range []string{"", strings.Replace(apacheEpochs, "7-", "6-", 1), "2\n0\n1-0\n", "2\n0\n2-0\n1-5\n", "1\n0\n1--1\n"} {
@@ -65,12 +66,12 @@ func TestEpochFile(t *testing.T) {
 	}
 
 	disk := faultfs.New()
-	must(t, disk.MkdirAll("/data", sysio.DirMode))
-	must(t, disk.SyncDir("/"))
+	testutil.Must(t, disk.MkdirAll("/data", sysio.DirMode))
+	testutil.Must(t, disk.SyncDir("/"))
 	e, err := OpenEpochs(disk, "/data/epochs")
-	must(t, err)
-	must(t, e.begin(1, 0, 0))
-	must(t, e.begin(3, 0, 100))
+	testutil.Must(t, err)
+	testutil.Must(t, e.begin(1, 0, 0))
+	testutil.Must(t, e.begin(3, 0, 100))
 	if err := e.begin(2, 0, 200); err == nil {
 		t.Error("an older epoch begins")
 	}
@@ -79,7 +80,7 @@ func TestEpochFile(t *testing.T) {
 		t.Fatal(e, err)
 	}
 	for _, path := range []string{"/data/epochs", "/data/epochs.bak"} {
-		must(t, sysio.AtomicWriteFile(disk, path, []byte("garbage"), false))
+		testutil.Must(t, sysio.AtomicWriteFile(disk, path, []byte("garbage"), false))
 	}
 	if _, err := OpenEpochs(disk, "/data/epochs"); err == nil {
 		t.Error("a corrupt file is taken for an empty one")
@@ -152,8 +153,8 @@ func FuzzStream(f *testing.F) {
 		var v message.View
 		for at, log := 0, n.log(0); at < len(log); at += int(v.Size) {
 			if err := message.ParseView(log[at:], &v); err != message.ErrBlank {
-				must(t, err)
-				must(t, format.ValidateRecord(&v, message.PhyOffset(at)))
+				testutil.Must(t, err)
+				testutil.Must(t, format.ValidateRecord(&v, message.PhyOffset(at)))
 			}
 		}
 		if n.Store.Confirmed() > n.Store.Wrote() {

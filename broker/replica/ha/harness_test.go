@@ -33,13 +33,6 @@ var (
 	elected      = []string{"enableControllerMode=true", "controllerAddr=127.0.0.1:1"}
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // node is a store with its engine, on a simulated disk.
 type node struct {
 	Options
@@ -54,7 +47,7 @@ func newNode(t testing.TB, role []string, settings ...string) *node {
 	args := slices.Concat([]string{"storePathRootDir=/data", "brokerName=test", "brokerIP1=127.0.0.1", "messageIndexEnable=false",
 		fmt.Sprint("mappedFileSizeCommitLog=", segment), "mappedFileSizeConsumeQueue=2000"}, role, settings)
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records
 	n := &node{t: t, disk: faultfs.New(), Options: Options{Config: cfg, Logger: slog.New(slog.DiscardHandler)}}
 	n.open()
@@ -65,13 +58,13 @@ func newNode(t testing.TB, role []string, settings ...string) *node {
 func (n *node) open() {
 	var err error
 	n.Store, err = store.Open(store.Options{FS: n.disk, Config: n.Config})
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	n.Engine, err = engine.New(n.Store, n.Config, engine.Options{})
-	must(n.t, err)
-	must(n.t, n.Engine.Start())
+	testutil.Must(n.t, err)
+	testutil.Must(n.t, n.Engine.Start())
 	if n.Config.EnableControllerMode {
 		n.Epochs, err = OpenEpochs(n.disk, n.Config.EpochFile())
-		must(n.t, err)
+		testutil.Must(n.t, err)
 	}
 	n.reopened = make(chan struct{})
 }
@@ -88,7 +81,7 @@ func (n *node) stop() {
 
 func (n *node) close() {
 	n.stop()
-	must(n.t, n.Store.Close(n.Engine.Stop(time.Now().Add(time.Minute)) == nil))
+	testutil.Must(n.t, n.Store.Close(n.Engine.Stop(time.Now().Add(time.Minute)) == nil))
 }
 
 func (n *node) reopen() {
@@ -100,13 +93,13 @@ func (n *node) reopen() {
 func (n *node) lead(change ...func(*MasterOptions)) string {
 	n.stop()
 	listener, err := sysio.Listen(testutil.NetworkOf(n.t), "127.0.0.1:0")
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	o := MasterOptions{Options: n.Options, Listener: listener, FS: n.disk, OnSetSize: func(int) {}}
 	for _, f := range change {
 		f(&o)
 	}
 	n.master, err = StartMaster(o)
-	must(n.t, err)
+	testutil.Must(n.t, err)
 	return listener.Addr().String()
 }
 
@@ -137,7 +130,7 @@ func (n *node) put(count int, body string) (end message.PhyOffset) {
 		id := message.QueueID(i % 2)
 		batch := []store.Message{{Record: storetest.NewRecord("T", id, body), Queue: n.Store.Queue("T", id).Sequence()}}
 		end = n.Store.Append(batch)
-		must(n.t, batch[0].Err)
+		testutil.Must(n.t, batch[0].Err)
 		n.Engine.Gate().Appended(end)
 		n.Engine.WakeDispatcher()
 	}
@@ -161,7 +154,7 @@ func (n *node) wait(end message.PhyOffset, limit time.Duration) error {
 
 func (n *node) expectAck(end message.PhyOffset) {
 	n.t.Helper()
-	must(n.t, n.wait(end, time.Minute))
+	testutil.Must(n.t, n.wait(end, time.Minute))
 }
 
 func (n *node) expectNoAck(end message.PhyOffset) {
@@ -175,7 +168,7 @@ func (n *node) log(from message.PhyOffset) (all []byte) {
 	for end := n.Store.Wrote(); from+message.PhyOffset(len(all)) < end; {
 		var err error
 		all, err = n.Store.CommitLog().ReadAtMost(all, from+message.PhyOffset(len(all)), segment)
-		must(n.t, err)
+		testutil.Must(n.t, err)
 	}
 	return all
 }
@@ -218,11 +211,11 @@ func (n *node) expectError(part string) {
 
 // trim deletes the oldest files of the log.
 func (n *node) trim(files int) {
-	must(n.t, n.Engine.WaitDurable(n.Store.Wrote(), time.Time{}))
-	must(n.t, n.Engine.WaitDispatched(n.Store.Wrote(), time.Time{}))
+	testutil.Must(n.t, n.Engine.WaitDurable(n.Store.Wrote(), time.Time{}))
+	testutil.Must(n.t, n.Engine.WaitDispatched(n.Store.Wrote(), time.Time{}))
 	for range files {
 		deleted, err := n.Store.CommitLog().DeleteOldest(false)
-		must(n.t, err)
+		testutil.Must(n.t, err)
 		deleted.Close()
 	}
 }
@@ -240,22 +233,22 @@ func connect(t testing.TB, addr string, id int64) *peer {
 
 func connectWith(t testing.TB, addr string, hello slaveHello) *peer {
 	conn, err := sysio.Dial(t.Context(), testutil.NetworkOf(t), addr)
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { conn.Close() })
-	must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
+	testutil.Must(t, conn.SetDeadline(time.Now().Add(time.Minute)))
 	p := &peer{conn, t, hello.id != 0}
 	if p.p {
 		_, err = conn.Write(hello.encode())
-		must(t, err)
+		testutil.Must(t, err)
 		_, err = readMasterHello(conn)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	return p
 }
 
 func (p *peer) report(end message.PhyOffset) {
 	_, err := p.Write(p.p.appendReport(nil, end))
-	must(p.t, err)
+	testutil.Must(p.t, err)
 }
 
 // controller decides as the real one does.
@@ -306,7 +299,7 @@ func (c *controller) elect(n *node, id int64) (addr string) {
 	})
 	addr = n.lead(func(o *MasterOptions) { o.Group, o.Controller = g, c })
 	c.master = n.master
-	must(n.t, n.Engine.WaitDispatched(n.Store.Wrote(), time.Now().Add(time.Minute)))
+	testutil.Must(n.t, n.Engine.WaitDispatched(n.Store.Wrote(), time.Now().Add(time.Minute)))
 	return addr
 }
 

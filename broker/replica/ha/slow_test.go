@@ -23,13 +23,13 @@ func newStepped(t *testing.T, settings ...string) *stepped {
 	n.Store.CommitLog().SetReplica(false)
 	m := &Master{MasterOptions: MasterOptions{Options: n.Options, OnSetSize: func(int) {}}, gate: n.Engine.Gate(),
 		loops: loop.NewGroup(context.Background()), probations: map[int64]probation{}}
-	must(t, m.Assign(Group{Self: 1, Epoch: 1, Members: []int64{1, 2, 3}, SetEpoch: 1}))
+	testutil.Must(t, m.Assign(Group{Self: 1, Epoch: 1, Members: []int64{1, 2, 3}, SetEpoch: 1}))
 	for _, id := range []int64{2, 3} {
 		conn, _ := net.Pipe()
 		c := newSender(m, conn)
 		c.id = id
 		m.conns = append(m.conns, c)
-		must(t, m.started(c))
+		testutil.Must(t, m.started(c))
 	}
 	return &stepped{m, n, time.Now()}
 }
@@ -50,7 +50,7 @@ func (s *stepped) run(d time.Duration, reports func(id int64, sample int) bool) 
 		if g, members, _ := s.nextSet(s.now); members != nil {
 			g.Members = members
 			g.SetEpoch++
-			must(s.node.t, s.Assign(g))
+			testutil.Must(s.node.t, s.Assign(g))
 			changes++
 		}
 	}

@@ -89,8 +89,8 @@ func TestKillsLeaveWholeFiles(t *testing.T) {
 		cmd := exec.Command(os.Args[0])
 		cmd.Env = append(os.Environ(), writerEnv+"="+dir)
 		out, err := cmd.StdoutPipe()
-		must(t, err)
-		must(t, cmd.Start())
+		testutil.Must(t, err)
+		testutil.Must(t, cmd.Start())
 		lines := bufio.NewScanner(out)
 		saving := append([]int(nil), saved...)
 		take := func(line string) {
@@ -113,7 +113,7 @@ func TestKillsLeaveWholeFiles(t *testing.T) {
 		}
 		for until := time.Now().Add(time.Duration(random.IntN(1000)) * time.Microsecond); time.Now().Before(until); {
 		}
-		must(t, cmd.Process.Kill())
+		testutil.Must(t, cmd.Process.Kill())
 		for lines.Scan() {
 			take(lines.Text())
 		}

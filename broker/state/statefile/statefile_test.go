@@ -17,14 +17,8 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
@@ -41,13 +35,13 @@ func read(t *testing.T, fsys sysio.FS, path string) string {
 	if errors.Is(err, fs.ErrNotExist) {
 		return "-"
 	}
-	must(t, err)
+	testutil.Must(t, err)
 	return string(data)
 }
 
 func TestNothingIsWrittenBeforeItWasRead(t *testing.T) {
 	x := faultfs.New()
-	must(t, sysio.AtomicWriteFile(x, "f", []byte(`"precious"`), false))
+	testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte(`"precious"`), false))
 	f := New(x, "f", quiet())
 	if err := f.Replace([]byte(`"empty"`)); !errors.Is(err, ErrNotLoaded) {
 		t.Errorf("got %v", err)
@@ -72,12 +66,12 @@ func TestCorruptFilesAreSurvivedAndKept(t *testing.T) {
 		for _, backup := range []string{"", `{"a":1}`} {
 			x := faultfs.New()
 			w, err := x.OpenFile("f", os.O_RDWR|os.O_CREATE, 0o644)
-			must(t, err)
+			testutil.Must(t, err)
 			_, err = w.WriteAt([]byte(variant), 0)
-			must(t, err)
-			must(t, w.Close())
+			testutil.Must(t, err)
+			testutil.Must(t, w.Close())
 			if backup != "" {
-				must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(backup), false))
+				testutil.Must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(backup), false))
 			}
 			f := New(x, "f", quiet())
 			used := ""
@@ -94,8 +88,8 @@ func TestCorruptFilesAreSurvivedAndKept(t *testing.T) {
 			if got := read(t, x, "f"); got != variant {
 				t.Errorf("%s: loading changed the file to %q", name, got)
 			}
-			must(t, f.Replace([]byte(`{"a":2}`)))
-			must(t, f.Replace([]byte(`{"a":3}`)))
+			testutil.Must(t, f.Replace([]byte(`{"a":2}`)))
+			testutil.Must(t, f.Replace([]byte(`{"a":3}`)))
 			want := `{"a":3}|{"a":2}|` + variant
 			if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged"); got != want {
 				t.Errorf("%s: %q, want %q", name, got, want)
@@ -106,12 +100,12 @@ func TestCorruptFilesAreSurvivedAndKept(t *testing.T) {
 
 func TestSaveAfterCorruptionKeepsTheGoodBackup(t *testing.T) {
 	x := faultfs.New()
-	must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
-	must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(`{"a":1}`), false))
+	testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
+	testutil.Must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(`{"a":1}`), false))
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
-	must(t, err)
-	must(t, f.Replace([]byte(`{"a":2}`)))
+	testutil.Must(t, err)
+	testutil.Must(t, f.Replace([]byte(`{"a":2}`)))
 	if got := read(t, x, "f") + read(t, x, "f.bak"); got != `{"a":2}{"a":1}` {
 		t.Error(got)
 	}
@@ -130,9 +124,9 @@ func TestTwoCorruptCopiesAreKept(t *testing.T) {
 	for _, main := range []string{"{", "", "-"} {
 		x := faultfs.New()
 		if main != "-" {
-			must(t, sysio.AtomicWriteFile(x, "f", []byte(main), false))
+			testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte(main), false))
 		}
-		must(t, sysio.AtomicWriteFile(x, "f.bak", []byte("{{"), false))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "f.bak", []byte("{{"), false))
 		var lines bytes.Buffer
 		f := New(x, "f", slog.New(slog.NewTextHandler(&lines, nil)))
 		source, err := f.Load(valid)
@@ -143,7 +137,7 @@ func TestTwoCorruptCopiesAreKept(t *testing.T) {
 			t.Errorf("%q: logged %s", main, lines.String())
 		}
 		for i := uint64(1); i <= 2; i++ {
-			must(t, f.Replace([]byte(fmt.Sprint(i))))
+			testutil.Must(t, f.Replace([]byte(fmt.Sprint(i))))
 		}
 		if got := read(t, x, "f") + "|" + read(t, x, "f.bak") + "|" + read(t, x, "f.damaged") + "|" +
 			read(t, x, "f.bak.damaged"); got != "2|1|"+main+"|{{" {
@@ -155,7 +149,7 @@ func TestTwoCorruptCopiesAreKept(t *testing.T) {
 func TestCopyThatCannotBeReadStopsTheStart(t *testing.T) {
 	for _, path := range []string{"f", "f.bak"} {
 		x := faultfs.New()
-		must(t, sysio.AtomicWriteFile(x, path, []byte("1"), false))
+		testutil.Must(t, sysio.AtomicWriteFile(x, path, []byte("1"), false))
 		x.Inject(faultfs.Fault{Op: faultfs.OpRead, Path: path, Err: syscall.EIO})
 		if _, err := New(x, "f", quiet()).Load(valid); !errors.Is(err, syscall.EIO) || !strings.Contains(err.Error(), path) {
 			t.Errorf("%s: %v", path, err)
@@ -167,7 +161,7 @@ func TestSavesOfOneFileShareWrites(t *testing.T) {
 	x := faultfs.New()
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
-	must(t, err)
+	testutil.Must(t, err)
 	encoded := 0
 	encode := func() []byte { encoded++; return []byte(fmt.Sprint(encoded)) }
 	for range 100 {
@@ -193,8 +187,8 @@ func TestFailedSaveIsTriedAgain(t *testing.T) {
 	x := faultfs.New()
 	f := New(x, "f", quiet())
 	_, err := f.Load(valid)
-	must(t, err)
-	must(t, f.Replace([]byte("1")))
+	testutil.Must(t, err)
+	testutil.Must(t, f.Replace([]byte("1")))
 	lift := x.Inject(faultfs.Fault{Op: faultfs.OpWrite, Err: syscall.ENOSPC})
 	if err := f.Replace([]byte("2")); !sysio.IsNoSpace(err) {
 		t.Errorf("got %v", err)
@@ -203,7 +197,7 @@ func TestFailedSaveIsTriedAgain(t *testing.T) {
 		t.Errorf("the file holds %q", got)
 	}
 	lift()
-	must(t, f.Save(func() []byte { return []byte("2") }))
+	testutil.Must(t, f.Save(func() []byte { return []byte("2") }))
 	if got := read(t, x, "f"); got != "2" {
 		t.Errorf("the file holds %q", got)
 	}
@@ -215,18 +209,18 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 		x := faultfs.New()
 		r := rand.New(rand.NewPCG(seed, 1))
 		if seed%2 == 0 {
-			must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
-			must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(`0`), false))
-			must(t, x.SyncDir("."))
+			testutil.Must(t, sysio.AtomicWriteFile(x, "f", []byte(`{`), false))
+			testutil.Must(t, sysio.AtomicWriteFile(x, "f.bak", []byte(`0`), false))
+			testutil.Must(t, x.SyncDir("."))
 		}
 		f := New(x, "f", quiet())
 		_, err := f.Load(valid)
-		must(t, err)
+		testutil.Must(t, err)
 		var cuts []*faultfs.FS
 		x.Observe(func(faultfs.Event) { cuts = append(cuts, x.PowerCut(r), x.Kill()) })
 		for i := 1; i <= 3; i++ {
 			cuts = cuts[:0]
-			must(t, f.Replace([]byte(fmt.Sprint(i))))
+			testutil.Must(t, f.Replace([]byte(fmt.Sprint(i))))
 			for n, y := range cuts {
 				got := "0"
 				source, err := New(y, "f", quiet()).Load(func(data []byte) error { got = string(data); return valid(data) })
@@ -248,9 +242,9 @@ func TestSavedSurvivesPowerCut(t *testing.T) {
 func TestPrettyFormatMatchesApache(t *testing.T) {
 	for _, file := range []string{"topics/testdata/topics-5.5.0.json", "groups/testdata/subscriptionGroup-5.5.0.json"} {
 		want, err := os.ReadFile(filepath.Join("..", "..", "tables", filepath.FromSlash(file)))
-		must(t, err)
+		testutil.Must(t, err)
 		var compact bytes.Buffer
-		must(t, json.Compact(&compact, want))
+		testutil.Must(t, json.Compact(&compact, want))
 		if got := AppendPretty(nil, compact.Bytes()); !bytes.Equal(got, want) {
 			t.Errorf("%s differs after compacting and laying out", file)
 		}

@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -32,27 +33,20 @@ type node struct {
 
 const tablePath = "/table.json"
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func recovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id statelog.TableID) *node {
 	t.Helper()
 	quiet := slog.New(slog.DiscardHandler)
 	log, err := statelog.Open(statelog.Options{FS: disk, Dir: "/", Logger: quiet})
-	must(t, err)
+	testutil.Must(t, err)
 	n := &node{Log: log, t: t, disk: disk, file: statefile.New(disk, tablePath, quiet)}
 	n.file.Touch()
 	n.content.Values = map[string]string{}
 	_, err = n.file.Load(func(data []byte) error { return json.Unmarshal(data, &n.content) })
-	must(t, err)
+	testutil.Must(t, err)
 	noBatch := func(func([]statelog.Entry) error) error { return nil }
 	log.Register(id, statelog.Table{Apply: n.apply, Collect: noBatch, File: n.file, Save: n.save})
 	log.Attach(j)
-	must(t, log.Recover())
+	testutil.Must(t, log.Recover())
 	return n
 }
 
@@ -64,7 +58,7 @@ func slave(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal) *node {
 func master(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal) *node {
 	t.Helper()
 	n := slave(t, disk, j)
-	must(t, n.Lead())
+	testutil.Must(t, n.Lead())
 	return n
 }
 
@@ -104,7 +98,7 @@ func TestAStartReplaysWhatTheFileLacks(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
 	n.ok(n.Change(set("a", "1")))
-	must(t, n.Checkpoint())
+	testutil.Must(t, n.Checkpoint())
 	if first := j.FirstNeeded(); first != math.MaxInt64 {
 		t.Errorf("retention must keep the log from %d, although the file is saved", first)
 	}
@@ -124,7 +118,7 @@ func TestAStartReplaysWhatTheFileLacks(t *testing.T) {
 func TestAChangeIsKeptByItsRecordAlone(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
-	must(t, n.Checkpoint())
+	testutil.Must(t, n.Checkpoint())
 	n.disk.Observe(func(e faultfs.Event) { t.Errorf("a change has touched a file: %+v", e) })
 	n.ok(n.Change(set("a", "1")))
 	n.disk.Observe(nil)
@@ -147,11 +141,11 @@ func TestFilesThatAreNotFromTheLog(t *testing.T) {
 			j := new(statelogtest.Journal)
 			n := master(t, faultfs.New(), j)
 			n.ok(n.Change(set("a", "1")))
-			must(t, n.Checkpoint())
+			testutil.Must(t, n.Checkpoint())
 			n.ok(n.Append(set("b", "2")))
 			data, err := sysio.ReadFile(n.disk, tablePath)
-			must(t, err)
-			must(t, sysio.AtomicWriteFile(n.disk, tablePath, c.edit(data), false))
+			testutil.Must(t, err)
+			testutil.Must(t, sysio.AtomicWriteFile(n.disk, tablePath, c.edit(data), false))
 
 			// The second start must not take what the first has saved for the old history.
 			for range 2 {
@@ -160,7 +154,7 @@ func TestFilesThatAreNotFromTheLog(t *testing.T) {
 				if again.History() != "" {
 					t.Error("the history was kept")
 				}
-				must(t, again.Checkpoint())
+				testutil.Must(t, again.Checkpoint())
 			}
 		})
 	}
@@ -169,7 +163,7 @@ func TestFilesThatAreNotFromTheLog(t *testing.T) {
 // A crash would make the foreign file look newer than the record.
 func TestNoChangeWhileAFileCannotBeStamped(t *testing.T) {
 	disk, j := faultfs.New(), new(statelogtest.Journal)
-	must(t, sysio.AtomicWriteFile(disk, tablePath, []byte(`{"values":{"a":"1"}}`), false))
+	testutil.Must(t, sysio.AtomicWriteFile(disk, tablePath, []byte(`{"values":{"a":"1"}}`), false))
 	heal := disk.Inject(faultfs.Fault{Op: faultfs.OpWrite})
 	n := master(t, disk, j)
 	if n.Append(set("b", "2")) == nil {
@@ -185,7 +179,7 @@ func TestAFileAheadOfTheLogHidesNoRecord(t *testing.T) {
 	old := master(t, faultfs.New(), j)
 	old.ok(old.Change(set("a", "1")))
 	old.ok(old.Change(set("b", "a value that is truncated")))
-	must(t, old.Checkpoint())
+	testutil.Must(t, old.Checkpoint())
 	j.Truncate(1)
 	if n := slave(t, old.disk, j); n.History() != "" {
 		t.Error("the history was kept")
@@ -199,7 +193,7 @@ func TestAnUnconfirmedChangeFailsAndIsNotSaved(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
 	n.ok(n.Change(set("a", "1")))
-	must(t, n.Checkpoint())
+	testutil.Must(t, n.Checkpoint())
 	j.Fail(nil, errors.New("no slave"))
 	nothing := func() ([]statelog.Entry, *wire.Error) { return nil, nil }
 	if n.Change(set("b", "2")) == nil || n.Change(nothing) == nil || n.Checkpoint() == nil {
@@ -223,7 +217,7 @@ func TestSlavesSyncAChangeThatWasAppendedEarlier(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			j := new(statelogtest.Journal)
 			n := master(t, faultfs.New(), j)
-			must(t, n.Checkpoint())
+			testutil.Must(t, n.Checkpoint())
 			slaveDisk := n.disk.Kill()
 			n.ok(n.Append(set("a", "1")))
 			n.ok(request(n))
@@ -248,7 +242,7 @@ func TestRefusedChangesHaveNoEffect(t *testing.T) {
 	if n.Change(set("a", "1")) != statelog.ErrNotMaster || n.FlushAll() != statelog.ErrNotMaster {
 		t.Error("a slave has accepted a change")
 	}
-	must(t, n.Lead())
+	testutil.Must(t, n.Lead())
 	j.Fail(errors.New("disk full"), nil)
 	if n.Change(set("a", "1")) == nil {
 		t.Error("a change that cannot be appended has succeeded")
@@ -274,18 +268,18 @@ func TestRecordsThatAreLeftOutEndTheHistory(t *testing.T) {
 	j := new(statelogtest.Journal)
 	n := master(t, faultfs.New(), j)
 	n.ok(n.Change(set("a", "1")))
-	must(t, n.Checkpoint())
+	testutil.Must(t, n.Checkpoint())
 	switchedOff, malformed := n.disk.Kill(), n.disk.Kill()
 	n.ok(n.Change(set("b", "2")))
 
 	without := recovered(t, switchedOff, j, statelog.Groups)
-	must(t, without.Checkpoint())
+	testutil.Must(t, without.Checkpoint())
 	if without.History() == "" || slave(t, switchedOff, j).History() != "" {
 		t.Error("the history must end when the table that has missed a record is used again")
 	}
 
 	_, err := j.Append([]byte{1, 1, 200}, statelog.Periodic)
-	must(t, err)
+	testutil.Must(t, err)
 	n.ok(n.Change(set("c", "3")))
 	again := slave(t, malformed, j)
 	again.expect("[a:1 b:2 c:3]")
@@ -299,7 +293,7 @@ func FuzzRecord(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		j := new(statelogtest.Journal)
 		_, err := j.Append(body, statelog.Periodic)
-		must(t, err)
+		testutil.Must(t, err)
 		if n := slave(t, faultfs.New(), j); n.Position() != j.End() {
 			t.Errorf("stopped at %d", n.Position())
 		}

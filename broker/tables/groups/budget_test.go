@@ -10,6 +10,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -19,7 +20,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 		Now:     func() message.Millis { return 1 }}
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	for i := range 1000 {
 		table.LookupOrCreate(account.None, fmt.Sprint("g", i))
 	}
@@ -28,10 +29,10 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 	if table.Delete("g10"); !full || table.Update(account.None, config) != nil {
 		t.Error("a full table must accept a group only after a deletion")
 	}
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	o.Ledgers = budget.Limited(1)
 	loaded, err := Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	if n := loaded.Count(); n != table.Count() || n > 120 {
 		t.Errorf("%d of %d groups loaded", n, table.Count())
 	}

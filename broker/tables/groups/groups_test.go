@@ -22,13 +22,6 @@ import (
 	"peregrine/wire"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func options(fsys sysio.FS) Options {
 	return Options{FS: fsys, Path: "subscriptionGroup.json", Logger: slog.New(slog.DiscardHandler), AutoCreate: true,
 		AutoCreateSystem: true,
@@ -39,7 +32,7 @@ func open(t *testing.T, o Options) *Table {
 	t.Helper()
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	return table
 }
 
@@ -152,16 +145,16 @@ func TestForbiddenTopics(t *testing.T) {
 	if !table.ReadForbidden(group, "t") || table.ReadForbidden(group, "u") || table.ReadForbidden([]byte("h"), "t") {
 		t.Error("the wrong pairs are forbidden")
 	}
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	if after := open(t, options(x.PowerCut(nil))); !after.ReadForbidden(group, "t") {
 		t.Error("forgotten by a restart")
 	}
 	data, err := sysio.ReadFile(x, "subscriptionGroup.json")
-	must(t, err)
+	testutil.Must(t, err)
 	var file struct {
 		ForbiddenTable map[string]map[string]int
 	}
-	must(t, json.Unmarshal(data, &file))
+	testutil.Must(t, json.Unmarshal(data, &file))
 	if file.ForbiddenTable["g"]["t"] != 4 {
 		t.Errorf("the file has %v", file.ForbiddenTable)
 	}
@@ -196,15 +189,15 @@ func TestDeleteClearsForbiddenTopics(t *testing.T) {
 func TestApacheFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "subscriptionGroup-"+version+".json"))
-		must(t, err)
+		testutil.Must(t, err)
 		x := faultfs.New()
-		must(t, sysio.AtomicWriteFile(x, "subscriptionGroup.json", data, false))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "subscriptionGroup.json", data, false))
 		table := open(t, options(x))
 		var file struct {
 			DataVersion            wire.DataVersion
 			SubscriptionGroupTable map[string]json.RawMessage
 		}
-		must(t, json.Unmarshal(data, &file))
+		testutil.Must(t, json.Unmarshal(data, &file))
 		if table.DataVersion() != file.DataVersion {
 			t.Errorf("%s: version %v, want %v", version, table.DataVersion(), file.DataVersion)
 		}
@@ -212,7 +205,7 @@ func TestApacheFilesLoad(t *testing.T) {
 		for name, raw := range file.SubscriptionGroupTable {
 			want := wire.NewSubscriptionGroupConfig(name)
 			want.Attributes = map[string]string{}
-			must(t, json.Unmarshal(raw, &want))
+			testutil.Must(t, json.Unmarshal(raw, &want))
 			g := table.Find(name)
 			if g == nil || !reflect.DeepEqual(*g.Config(), want) {
 				t.Errorf("%s: %s is %+v, want %+v", version, name, g, want)
@@ -223,7 +216,7 @@ func TestApacheFilesLoad(t *testing.T) {
 			t.Errorf("%s: the file has no group with a name that is too long for a new one", version)
 		}
 		table.LookupOrCreate(account.None, "another")
-		must(t, table.Save())
+		testutil.Must(t, table.Save())
 		second := open(t, options(x))
 		if second.Count() != table.Count() || second.DataVersion() != table.DataVersion() {
 			t.Errorf("%s: the table differs after a save and load", version)
@@ -234,7 +227,7 @@ func TestApacheFilesLoad(t *testing.T) {
 func TestExistingLongNameCanBeUpdated(t *testing.T) {
 	x := faultfs.New()
 	long := strings.Repeat("g", 160)
-	must(t, sysio.AtomicWriteFile(x,
+	testutil.Must(t, sysio.AtomicWriteFile(x,
 		"subscriptionGroup.json", []byte(`{"subscriptionGroupTable":{"`+long+`":{"groupName":"`+long+`","newer":1}}}`), false))
 	table := open(t, options(x))
 	config := wire.NewSubscriptionGroupConfig(long)
@@ -242,9 +235,9 @@ func TestExistingLongNameCanBeUpdated(t *testing.T) {
 	if rejection := table.Update(account.None, config); rejection != nil {
 		t.Fatal(rejection)
 	}
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	data, err := sysio.ReadFile(x, "subscriptionGroup.json")
-	must(t, err)
+	testutil.Must(t, err)
 	if !strings.Contains(string(data), `"newer":1`) || !strings.Contains(string(data), `"retryMaxTimes":3`) {
 		t.Errorf("%s", data)
 	}
@@ -259,7 +252,7 @@ func TestSavedGroupsSurvivePowerCut(t *testing.T) {
 			if rejection := table.Update(account.None, wire.NewSubscriptionGroupConfig(fmt.Sprint("g", i))); rejection != nil {
 				t.Fatal(rejection)
 			}
-			must(t, table.Save())
+			testutil.Must(t, table.Save())
 			after := open(t, options(x.PowerCut(r)))
 			for j := range i + 1 {
 				if after.Find(fmt.Sprint("g", j)) == nil {

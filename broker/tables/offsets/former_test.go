@@ -7,6 +7,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 func TestOffsetsFollowEveryChangeOfEnableLmq(t *testing.T) {
@@ -16,12 +17,12 @@ func TestOffsetsFollowEveryChangeOfEnableLmq(t *testing.T) {
 		o.Light = run%2 == 1
 		o.Log = statelogtest.New(t)
 		table, err := Open(o)
-		must(t, err)
+		testutil.Must(t, err)
 		if got := query(table, "g", "t", 0); got != want {
 			t.Fatalf("run %d begins at offset %d, want %d", run, got, want)
 		}
 		want += 10
 		table.Commit(account.None, []byte("g"), []byte("t"), 0, want)
-		must(t, table.Persist())
+		testutil.Must(t, table.Persist())
 	}
 }

@@ -27,13 +27,6 @@ import (
 	"peregrine/wire"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func options(fsys sysio.FS) Options {
 	return Options{FS: fsys, Path: "consumerOffset.json", Logger: slog.New(slog.DiscardHandler),
 		Now: func() message.Millis { return 1_700_000_000_000 }}
@@ -44,7 +37,7 @@ func open(t testing.TB, fsys sysio.FS) *Table {
 	o := options(fsys)
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	return table
 }
 
@@ -66,7 +59,7 @@ func TestRecordsOfCommitsCountForTheirUser(t *testing.T) {
 	table.writes = &quota.Writes{Disk: quota.NewDisk(nearlyFull{}, func(account.ID) bool { return false })}
 	commit := func(user string, offset message.QueueOffset) (kept, logged bool) {
 		kept = table.Commit(account.User(user), []byte("g"), []byte("t"), 0, offset)
-		must(t, table.collect(func(entries []statelog.Entry) error {
+		testutil.Must(t, table.collect(func(entries []statelog.Entry) error {
 			for _, e := range entries {
 				logged = true
 				table.writes.ChargeChange(e.Account, len(e.Key)+len(e.Value))
@@ -126,17 +119,17 @@ func TestCommitsAboveLimitsAreRejected(t *testing.T) {
 func TestApacheFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "consumerOffset-"+version+".json"))
-		must(t, err)
+		testutil.Must(t, err)
 		x := faultfs.New()
-		must(t, sysio.AtomicWriteFile(x, "consumerOffset.json", data, false))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "consumerOffset.json", data, false))
 		table := open(t, x)
 		standard, err := wire.StandardJSON(data)
-		must(t, err)
+		testutil.Must(t, err)
 		var file struct {
 			OffsetTable     map[string]map[message.QueueID]message.QueueOffset
 			PullOffsetTable json.RawMessage
 		}
-		must(t, json.Unmarshal(standard, &file))
+		testutil.Must(t, json.Unmarshal(standard, &file))
 		for key, queues := range file.OffsetTable {
 			topic, group, _ := strings.Cut(key, "@")
 			for id, want := range queues {
@@ -146,15 +139,15 @@ func TestApacheFilesLoad(t *testing.T) {
 			}
 		}
 		table.Commit(account.None, []byte("GA"), []byte("FixA"), 0, 499)
-		must(t, table.Persist())
+		testutil.Must(t, table.Persist())
 		written, err := sysio.ReadFile(x, "consumerOffset.json")
-		must(t, err)
+		testutil.Must(t, err)
 		var after struct {
 			GroupTopicMap   map[string][]string
 			OffsetTable     map[string]map[message.QueueID]message.QueueOffset
 			PullOffsetTable json.RawMessage
 		}
-		must(t, json.Unmarshal(written, &after))
+		testutil.Must(t, json.Unmarshal(written, &after))
 		file.OffsetTable["FixA@GA"][0] = 499
 		if fmt.Sprint(after.OffsetTable) != fmt.Sprint(file.OffsetTable) {
 			t.Errorf("%s: written %v, want %v", version, after.OffsetTable, file.OffsetTable)
@@ -172,21 +165,21 @@ func TestNothingChangedNothingWritten(t *testing.T) {
 	x := faultfs.New()
 	table := open(t, x)
 	table.Commit(account.None, []byte("g"), []byte("t"), 0, 1)
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	writes := 0
 	x.Observe(func(e faultfs.Event) {
 		if e.Op == faultfs.OpWrite && e.Done {
 			writes++
 		}
 	})
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	table.Commit(account.None, []byte("g"), []byte("t"), 0, 1)
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	if writes != 0 {
 		t.Errorf("%d writes without a change", writes)
 	}
 	table.Commit(account.None, []byte("g"), []byte("t"), 0, 2)
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	if writes == 0 {
 		t.Error("a change was not written")
 	}
@@ -247,7 +240,7 @@ func TestNoConcurrentCommitIsLost(t *testing.T) {
 	}()
 	writers.Wait()
 	<-done
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	after := open(t, x.PowerCut(nil))
 	for id := range message.QueueID(queues) {
 		if query(table, "g", "t", id) != 19 || query(after, "g", "t", id) != 19 {
@@ -267,7 +260,7 @@ func TestPersistedSurvivesPowerCut(t *testing.T) {
 		for next := range message.QueueOffset(3) {
 			cuts = cuts[:0]
 			table.Commit(account.None, []byte("g"), []byte("t"), 0, next)
-			must(t, table.Persist())
+			testutil.Must(t, table.Persist())
 			for _, y := range cuts {
 				if got := query(open(t, y), "g", "t", 0); got != persisted && got != next {
 					t.Fatalf("seed %d: %d after a power cut between %d and %d", seed, got, persisted, next)
@@ -316,7 +309,7 @@ func TestModel(t *testing.T) {
 				}
 			},
 			"restart": func(r *rapid.T) {
-				must(t, table.Persist())
+				testutil.Must(t, table.Persist())
 				x = x.PowerCut(nil)
 				table = open(t, x)
 			},
@@ -346,7 +339,7 @@ func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
 	o.Ledgers, o.VersionStep = budget.Limited(100_000), 1
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	n := 0
 	for n < 1000 && table.Commit(account.None, fmt.Append(nil, n), []byte("t"), QueueIDMax, 1) {
 		n++
@@ -354,11 +347,11 @@ func TestBudgetBoundsCommitsButNotLoading(t *testing.T) {
 	if n < 150 || n == 1000 || table.Version().Counter != int64(n) || table.Clone(account.None, "0", "copy", "t") == nil {
 		t.Errorf("%d pairs, version %d", countPairs(table), table.Version().Counter)
 	}
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	o.Ledgers = budget.Limited(1)
 	o.Log = statelogtest.New(t)
 	table, err = Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	if countPairs(table) != n || !table.Commit(account.None, []byte("0"), []byte("t"), QueueIDMax, 2) {
 		t.Errorf("%d of %d pairs loaded, or a known offset was rejected", countPairs(table), n)
 	}
@@ -372,7 +365,7 @@ func TestLightOffsetsHaveTheirOwnBudget(t *testing.T) {
 	o.Ledgers, o.Light = budget.Limited(10_000), true
 	o.Log = statelogtest.New(t)
 	table, err := Open(o)
-	must(t, err)
+	testutil.Must(t, err)
 	for _, names := range [][2]string{{"%LMQ%g", "t"}, {"g", "%LMQ%t"}} {
 		for n := range 100 {
 			if table.Commit(account.None, []byte(names[0]), fmt.Append(nil, names[1], n), 0, 1) && n == 99 {
@@ -417,10 +410,10 @@ func TestCommitsAfterAHoleMoveNoGroupForward(t *testing.T) {
 		o := options(disk)
 		o.Log = statelogtest.Slave(t, journal)
 		table, err := Open(o)
-		must(t, err)
+		testutil.Must(t, err)
 		o.Log.Attach(journal)
-		must(t, o.Log.Recover())
-		must(t, o.Log.Lead())
+		testutil.Must(t, o.Log.Recover())
+		testutil.Must(t, o.Log.Lead())
 		return table
 	}
 	commit := func(table *Table, offsets ...message.QueueOffset) {
@@ -441,7 +434,7 @@ func TestCommitsAfterAHoleMoveNoGroupForward(t *testing.T) {
 	}
 
 	table := start()
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	commit(table, 5, 5)
 	journal.Tear()
 	commit(table, 6, 4, 3, 0)

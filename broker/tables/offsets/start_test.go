@@ -5,6 +5,7 @@ import (
 
 	"peregrine/internal/account"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 func TestCopiesKeepUndecidedQueues(t *testing.T) {
@@ -12,7 +13,7 @@ func TestCopiesKeepUndecidedQueues(t *testing.T) {
 	table.LeaveUndecided(account.None, &named{name: "gone"}, &named{name: "T"}, 1)
 	master := Snapshot{}
 	_, err := master.Add([]byte(`{"offsetTable":{"T@mirrored":{"0":3,"1":-1}}}`))
-	must(t, err)
+	testutil.Must(t, err)
 	table.Mirror(master)
 	table.Clone(account.None, "mirrored", "cloned", "T")
 
@@ -24,11 +25,11 @@ func TestCopiesKeepUndecidedQueues(t *testing.T) {
 	if left := table.Of("gone", "T"); left != nil {
 		t.Errorf("the master lacks %v", left)
 	}
-	must(t, table.Persist())
+	testutil.Must(t, table.Persist())
 	master[Key{"cloned", "T", 0}] = 3
 	master[Key{"cloned", "T", 1}] = undecided
 	table.Mirror(master)
-	must(t, table.file.Save(func() []byte {
+	testutil.Must(t, table.file.Save(func() []byte {
 		t.Error("mirroring the same offsets counts as a change")
 		return table.encode()
 	}))

@@ -7,6 +7,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -21,7 +22,7 @@ func TestAutoCreationFollowsTheCurrentSettings(t *testing.T) {
 				t.Errorf("run %d, template %s: %v", run, template, topic)
 			}
 		}
-		must(t, table.Save())
+		testutil.Must(t, table.Save())
 	}
 }
 
@@ -38,7 +39,7 @@ func TestBudgetBoundsCreationButNotLoading(t *testing.T) {
 		table.UpdateOrCreate(account.None, defaultConfig("New")) != nil {
 		t.Error("a full table must accept a topic only after a deletion")
 	}
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	o.Ledgers = budget.Limited(1)
 	if n := open(t, o).Count(); n != table.Count() || n > 120 {
 		t.Errorf("%d of %d topics loaded", n, table.Count())

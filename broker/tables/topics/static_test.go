@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/state/statefile"
 	"peregrine/internal/account"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -38,7 +39,7 @@ func TestMappingsOfApacheAreAdoptedUnlessAQueueHasMoved(t *testing.T) {
 		} {
 			file := statefile.New(disk, name, nil)
 			_, _ = file.Load(nil)
-			must(t, file.Replace([]byte(text)))
+			testutil.Must(t, file.Replace([]byte(text)))
 		}
 		return options(disk, nil)
 	}

@@ -108,13 +108,6 @@ func open(t *testing.T, o Options) *Table {
 	return table
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func config(t *testing.T, table *Table, name string) wire.TopicConfig {
 	t.Helper()
 	topic := table.Find(name)
@@ -151,7 +144,7 @@ func TestNameErrorsMatchApache(t *testing.T) {
 
 func TestLoadedTopicsKnowWhetherTheyAreSystemTopics(t *testing.T) {
 	disk := faultfs.New()
-	must(t, open(t, options(disk, nil)).Save())
+	testutil.Must(t, open(t, options(disk, nil)).Save())
 	loaded := open(t, options(disk, nil))
 	if loaded.Found() != sysio.SourceMain || !loaded.Find(ScheduleTopic).IsSystem() || !loaded.Find("broker-a").IsSystem() {
 		t.Errorf("found: %v", loaded.Found())
@@ -258,7 +251,7 @@ func TestAutoCreationMatchesApache(t *testing.T) {
 
 func TestAutoCreationSwitchedOffClosesAnOldTemplate(t *testing.T) {
 	x := faultfs.New()
-	must(t, open(t, options(x, nil)).Save())
+	testutil.Must(t, open(t, options(x, nil)).Save())
 	o := options(x, nil)
 	o.Settings.AutoCreate = false
 	table := open(t, o)
@@ -376,15 +369,15 @@ func TestRetryTopicsFollowTheirGroup(t *testing.T) {
 func TestApacheFilesLoad(t *testing.T) {
 	for _, version := range []string{"5.5.0", "4.9.4"} {
 		data, err := os.ReadFile(filepath.Join("testdata", "topics-"+version+".json"))
-		must(t, err)
+		testutil.Must(t, err)
 		x := faultfs.New()
-		must(t, sysio.AtomicWriteFile(x, "topics.json", data, false))
+		testutil.Must(t, sysio.AtomicWriteFile(x, "topics.json", data, false))
 		table := open(t, options(x, nil))
 		var file struct {
 			DataVersion      wire.DataVersion            `json:"dataVersion"`
 			TopicConfigTable map[string]wire.TopicConfig `json:"topicConfigTable"`
 		}
-		must(t, json.Unmarshal(data, &file))
+		testutil.Must(t, json.Unmarshal(data, &file))
 		if table.DataVersion() != file.DataVersion {
 			t.Errorf("%s: version %v, want %v", version, table.DataVersion(), file.DataVersion)
 		}
@@ -400,7 +393,7 @@ func TestApacheFilesLoad(t *testing.T) {
 		if table.Find(OpHalfTopic) == nil {
 			t.Errorf("%s: no %s", version, OpHalfTopic)
 		}
-		must(t, table.Save())
+		testutil.Must(t, table.Save())
 		second := open(t, options(x, nil))
 		a, _ := table.Configs()
 		b, _ := second.Configs()
@@ -413,7 +406,7 @@ func TestApacheFilesLoad(t *testing.T) {
 
 func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 	x := faultfs.New()
-	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(`{"future":{"a":[1]},"dataVersion":{"counter":5,"timestamp":7},`+
+	testutil.Must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(`{"future":{"a":[1]},"dataVersion":{"counter":5,"timestamp":7},`+
 		`"topicConfigTable":{"T":{"perm":"6","colour":"red","writeQueueNums":3}}}`), false))
 	table := open(t, options(x, nil))
 	if got := config(t, table, "T"); got.WriteQueueNums != 3 || got.ReadQueueNums != 16 || got.Perm != 6 ||
@@ -424,14 +417,14 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 		WriteQueueNums: 3}); rejection != nil {
 		t.Fatal(rejection)
 	}
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	data, err := sysio.ReadFile(x, "topics.json")
-	must(t, err)
+	testutil.Must(t, err)
 	var file struct {
 		Future           json.RawMessage                       `json:"future"`
 		TopicConfigTable map[string]map[string]json.RawMessage `json:"topicConfigTable"`
 	}
-	must(t, json.Unmarshal(data, &file))
+	testutil.Must(t, json.Unmarshal(data, &file))
 	if string(file.TopicConfigTable["T"]["colour"]) != `"red"` || string(file.TopicConfigTable["T"]["perm"]) != "4" ||
 		!strings.Contains(string(file.Future), "1") {
 		t.Errorf("%s", data)
@@ -441,7 +434,7 @@ func TestUnknownMembersOfTheFileSurvive(t *testing.T) {
 func TestTopicsWithAnotherStorageStopTheStart(t *testing.T) {
 	x := faultfs.New()
 	text := `{"topicConfigTable":{"T":{"topicName":"T","attributes":{"queue.type":"BatchCQ","cleanup.policy":"COMPACTION"}}}}`
-	must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(text), false))
+	testutil.Must(t, sysio.AtomicWriteFile(x, "topics.json", []byte(text), false))
 	if _, err := Open(options(x, nil)); err == nil ||
 		!strings.Contains(err.Error(), "topics.json: topic T: attributes queue.type=BatchCQ and") {
 		t.Errorf("got %v", err)
@@ -506,7 +499,7 @@ func TestFullDiskDoesNotStopCreation(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	lift()
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	if open(t, options(x, nil)).Find("T") == nil {
 		t.Error("T is not in the file")
 	}
@@ -601,7 +594,7 @@ func TestConcurrentCreation(t *testing.T) {
 			t.Fatalf("registration %d has counter %d", i, counter)
 		}
 	}
-	must(t, table.Save())
+	testutil.Must(t, table.Save())
 	after := open(t, options(x.PowerCut(nil), nil))
 	if after.Count() != table.Count() || after.DataVersion() != table.DataVersion() {
 		t.Errorf("%d topics at %v in the file, %d at %v in the table",

@@ -23,11 +23,11 @@ import (
 func mapped(t *testing.T, x *FS, path string, pages int64) (sysio.File, sysio.Mapping) {
 	t.Helper()
 	f := create(t, x, path, "")
-	must(t, f.Allocate(0, pages*sysio.PageSize))
-	must(t, f.Sync())
-	must(t, x.SyncDir("/"))
+	testutil.Must(t, f.Allocate(0, pages*sysio.PageSize))
+	testutil.Must(t, f.Sync())
+	testutil.Must(t, x.SyncDir("/"))
 	m, err := f.Map(pages * sysio.PageSize)
-	must(t, err)
+	testutil.Must(t, err)
 	t.Cleanup(func() { m.Unmap(); f.Close() })
 	return f, m
 }
@@ -35,11 +35,11 @@ func mapped(t *testing.T, x *FS, path string, pages int64) (sysio.File, sysio.Ma
 func at(t *testing.T, fsys sysio.FS, path string, off int64, n int) string {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDONLY, 0)
-	must(t, err)
+	testutil.Must(t, err)
 	defer f.Close()
 	b := make([]byte, n)
 	_, err = f.ReadAt(b, off)
-	must(t, err)
+	testutil.Must(t, err)
 	return string(b)
 }
 
@@ -49,7 +49,7 @@ func TestPowerCutKeepsExactlyTheSyncedPages(t *testing.T) {
 	for page := range 4 {
 		copy(m.Bytes()[page*sysio.PageSize:], "data")
 	}
-	must(t, m.SyncRange(sysio.PageSize+10, 20)) // page 1 only
+	testutil.Must(t, m.SyncRange(sysio.PageSize+10, 20)) // page 1 only
 	y := x.PowerCut(nil)
 	for page, want := range []string{"\x00\x00\x00\x00", "data", "\x00\x00\x00\x00", "\x00\x00\x00\x00"} {
 		if got := at(t, y, "f", int64(page)*sysio.PageSize, 4); got != want {
@@ -68,21 +68,21 @@ func TestDatasyncCoversTheWholeFileAndItsSize(t *testing.T) {
 	x := New()
 	f := create(t, x, "f", "1234567")
 	defer f.Close()
-	must(t, x.SyncDir("/"))
+	testutil.Must(t, x.SyncDir("/"))
 	if got := content(t, x.PowerCut(nil), "f"); got != "" {
 		t.Errorf("size without a sync: %q", got)
 	}
-	must(t, f.Datasync())
+	testutil.Must(t, f.Datasync())
 	if got := content(t, x.PowerCut(nil), "f"); got != "1234567" {
 		t.Errorf("%q", got)
 	}
-	must(t, f.Truncate(3))
+	testutil.Must(t, f.Truncate(3))
 	if got := content(t, x.PowerCut(nil), "f"); got != "1234567" {
 		t.Errorf("a truncation that was not synced: %q", got)
 	}
-	must(t, f.Sync())
-	must(t, f.Truncate(7))
-	must(t, f.Sync())
+	testutil.Must(t, f.Sync())
+	testutil.Must(t, f.Truncate(7))
+	testutil.Must(t, f.Sync())
 	if got := content(t, x.PowerCut(nil), "f"); got != "123\x00\x00\x00\x00" {
 		t.Errorf("old bytes came back: %q", got)
 	}
@@ -91,28 +91,28 @@ func TestDatasyncCoversTheWholeFileAndItsSize(t *testing.T) {
 func TestNamesNeedSyncDir(t *testing.T) {
 	x := New()
 	f := create(t, x, "f", "x")
-	must(t, f.Sync())
-	must(t, f.Close())
+	testutil.Must(t, f.Sync())
+	testutil.Must(t, f.Close())
 	if _, err := x.PowerCut(nil).Stat("f"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the name survived: %v", err)
 	}
-	must(t, x.SyncDir("."))
-	must(t, x.Rename("f", "g"))
+	testutil.Must(t, x.SyncDir("."))
+	testutil.Must(t, x.Rename("f", "g"))
 	if got := content(t, x.PowerCut(nil), "f"); got != "x" {
 		t.Errorf("%q", got)
 	}
-	must(t, x.SyncDir("."))
-	must(t, x.Remove("g"))
+	testutil.Must(t, x.SyncDir("."))
+	testutil.Must(t, x.Remove("g"))
 	if got := content(t, x.PowerCut(nil), "g"); got != "x" {
 		t.Errorf("%q", got)
 	}
-	must(t, x.SyncDir("."))
+	testutil.Must(t, x.SyncDir("."))
 	if _, err := x.PowerCut(nil).Stat("g"); !errors.Is(err, fs.ErrNotExist) {
 		t.Error("a removed file came back")
 	}
-	must(t, x.MkdirAll("a/b", 0o755))
-	must(t, create(t, x, "a/b/f", "").Close())
-	must(t, x.SyncDir("a/b"))
+	testutil.Must(t, x.MkdirAll("a/b", 0o755))
+	testutil.Must(t, create(t, x, "a/b/f", "").Close())
+	testutil.Must(t, x.SyncDir("a/b"))
 	if _, err := x.PowerCut(nil).Stat("a"); !errors.Is(err, fs.ErrNotExist) {
 		t.Error("the directory survived without a sync of its parent")
 	}
@@ -122,14 +122,14 @@ func TestPowerCutDirectoriesKeepAPrefix(t *testing.T) {
 	seen := map[string]bool{}
 	for seed := range uint64(64) {
 		x := New()
-		must(t, create(t, x, "a", "").Close())
-		must(t, x.SyncDir("/"))
-		must(t, x.Rename("a", "b"))
-		must(t, create(t, x, "c", "").Close())
+		testutil.Must(t, create(t, x, "a", "").Close())
+		testutil.Must(t, x.SyncDir("/"))
+		testutil.Must(t, x.Rename("a", "b"))
+		testutil.Must(t, create(t, x, "c", "").Close())
 		y := x.PowerCut(rand.New(rand.NewPCG(seed, 1)))
 		var names []string
 		infos, err := y.ReadDir("/")
-		must(t, err)
+		testutil.Must(t, err)
 		for _, i := range infos {
 			names = append(names, i.Name)
 		}
@@ -146,11 +146,11 @@ func TestPowerCutTearsPagesAtSectorsAndBySeed(t *testing.T) {
 	for i := range m.Bytes() {
 		m.Bytes()[i] = 1
 	}
-	must(t, m.SyncRange(0, 64*sysio.PageSize))
+	testutil.Must(t, m.SyncRange(0, 64*sysio.PageSize))
 	for i := range m.Bytes() {
 		m.Bytes()[i] = 2
 	}
-	must(t, m.SyncRange(10*sysio.PageSize, sysio.PageSize))
+	testutil.Must(t, m.SyncRange(10*sysio.PageSize, sysio.PageSize))
 	cut := func(seed uint64) string { return content(t, x.PowerCut(rand.New(rand.NewPCG(seed, 0))), "f") }
 	first := cut(7)
 	if first != cut(7) {
@@ -200,9 +200,9 @@ func TestAFailedSyncIsReportedToEveryDescriptor(t *testing.T) {
 	if err := m.SyncRange(0, 4); !errors.Is(err, syscall.EIO) {
 		t.Errorf("the other descriptor: %v", err)
 	}
-	must(t, f.Sync())
-	must(t, other.SyncRange(0, 4))
-	must(t, later.SyncRange(0, 4))
+	testutil.Must(t, f.Sync())
+	testutil.Must(t, other.SyncRange(0, 4))
+	testutil.Must(t, later.SyncRange(0, 4))
 	if got := at(t, x.PowerCut(nil), "f", 0, 4); got != "kept" {
 		t.Errorf("%q", got)
 	}
@@ -218,8 +218,8 @@ func TestAFailedSyncIsNotRepaired(t *testing.T) {
 		t.Fatal(err)
 	}
 	remove()
-	must(t, m.SyncRange(0, 2*sysio.PageSize))
-	must(t, f.Sync())
+	testutil.Must(t, m.SyncRange(0, 2*sysio.PageSize))
+	testutil.Must(t, f.Sync())
 	y := x.PowerCut(nil)
 	if got := at(t, y, "f", 0, 4) + at(t, y, "f", sysio.PageSize, 4); got != "\x00\x00\x00\x00good" {
 		t.Errorf("%q", got)
@@ -231,19 +231,19 @@ func TestAFailedSyncIsNotRepaired(t *testing.T) {
 	}
 	g := create(t, z, "f", "")
 	defer g.Close()
-	must(t, g.Sync())
+	testutil.Must(t, g.Sync())
 	if got := at(t, z.PowerCut(nil), "f", 0, 4); got != "\x00\x00\x00\x00" {
 		t.Errorf("%q", got)
 	}
 	_, err := g.WriteAt([]byte("lost"), 0)
-	must(t, err)
-	must(t, g.Sync())
+	testutil.Must(t, err)
+	testutil.Must(t, g.Sync())
 	if got := at(t, z.PowerCut(nil), "f", 0, 4); got != "lost" {
 		t.Errorf("after the rewrite: %q", got)
 	}
 	// Populate also dirties the page again.
-	must(t, m.Populate(0, sysio.PageSize))
-	must(t, m.SyncRange(0, 1))
+	testutil.Must(t, m.Populate(0, sysio.PageSize))
+	testutil.Must(t, m.SyncRange(0, 1))
 	if got := at(t, x.PowerCut(nil), "f", 0, 4); got != "lost" {
 		t.Errorf("after Populate: %q", got)
 	}
@@ -254,16 +254,16 @@ func TestALyingSyncPersistsNothing(t *testing.T) {
 	f, m := mapped(t, x, "f", 1)
 	remove := x.Inject(Fault{Op: OpContentSync | OpSyncDir, Lie: true})
 	copy(m.Bytes(), "data")
-	must(t, m.SyncRange(0, 4))
-	must(t, f.Datasync())
-	must(t, f.Sync())
-	must(t, x.Remove("f"))
-	must(t, x.SyncDir("/"))
+	testutil.Must(t, m.SyncRange(0, 4))
+	testutil.Must(t, f.Datasync())
+	testutil.Must(t, f.Sync())
+	testutil.Must(t, x.Remove("f"))
+	testutil.Must(t, x.SyncDir("/"))
 	if got := at(t, x.PowerCut(nil), "f", 0, 4); got != "\x00\x00\x00\x00" {
 		t.Errorf("%q", got)
 	}
 	remove()
-	must(t, m.SyncRange(0, 4))
+	testutil.Must(t, m.SyncRange(0, 4))
 	if got := at(t, x.PowerCut(nil), "f", 0, 4); got != "data" {
 		t.Errorf("an honest sync after the lies: %q", got)
 	}
@@ -288,12 +288,12 @@ func TestASlowSyncCoversWhatWasWrittenBeforeIt(t *testing.T) {
 		t.Errorf("durable before the sync ended: %q", got)
 	}
 	gate.Open()
-	must(t, <-done)
+	testutil.Must(t, <-done)
 	y := x.PowerCut(nil)
 	if got := at(t, y, "f", 0, 6) + at(t, y, "f", sysio.PageSize, 6); got != "before\x00\x00\x00\x00\x00\x00" {
 		t.Errorf("%q", got)
 	}
-	must(t, m.SyncRange(0, 2*sysio.PageSize))
+	testutil.Must(t, m.SyncRange(0, 2*sysio.PageSize))
 	if got := at(t, x.PowerCut(nil), "f", sysio.PageSize, 6); got != "during" {
 		t.Errorf("%q", got)
 	}
@@ -315,7 +315,7 @@ func TestSyncDuringMappedWrites(t *testing.T) {
 	}()
 	for !stop.Load() {
 		n := wrote.Load()
-		must(t, m.SyncRange(0, sysio.PageSize))
+		testutil.Must(t, m.SyncRange(0, sysio.PageSize))
 		durable := at(t, x.PowerCut(nil), "f", 0, sysio.PageSize)
 		for i := range n {
 			if durable[i] != byte(i%255+1) {
@@ -334,7 +334,7 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 	defer f.Close()
 	g := create(t, x, "g", "")
 	defer g.Close()
-	must(t, f.Allocate(0, 5*sysio.PageSize))
+	testutil.Must(t, f.Allocate(0, 5*sysio.PageSize))
 	if err := f.Allocate(5*sysio.PageSize, 2*sysio.PageSize); !sysio.IsNoSpace(err) {
 		t.Errorf("Allocate: %v", err)
 	}
@@ -342,7 +342,7 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 		t.Errorf("a failed Allocate left %d bytes", size)
 	}
 	u, err := x.DiskUsage("/")
-	must(t, err)
+	testutil.Must(t, err)
 	if u != (sysio.Usage{Total: 10 * sysio.PageSize, Used: 10 * sysio.PageSize}) || u.UsedPercent() != 100 {
 		t.Errorf("%+v", u)
 	}
@@ -357,22 +357,22 @@ func TestSpaceRunsOutAndComesBack(t *testing.T) {
 	}
 	// Writes to allocated pages need no space.
 	_, err = f.WriteAt([]byte("x"), 5*sysio.PageSize-1)
-	must(t, err)
-	must(t, f.Truncate(3*sysio.PageSize))
+	testutil.Must(t, err)
+	testutil.Must(t, f.Truncate(3*sysio.PageSize))
 	if n, err := g.WriteAt(make([]byte, 5*sysio.PageSize), 10); n != 3*sysio.PageSize-10 || !sysio.IsNoSpace(err) {
 		t.Errorf("WriteAt = %d, %v", n, err)
 	}
-	must(t, x.Remove("f"))
+	testutil.Must(t, x.Remove("f"))
 	if u, _ := x.DiskUsage("/"); u.Usable != 0 {
 		t.Errorf("the space of an open file was freed: %+v", u)
 	}
-	must(t, f.Close())
+	testutil.Must(t, f.Close())
 	if u, _ := x.DiskUsage("/"); u.Usable != 3*sysio.PageSize {
 		t.Errorf("%+v", u)
 	}
 	x.SetCapacity(0, 0)
 	_, err = g.WriteAt(make([]byte, 50*sysio.PageSize), 0)
-	must(t, err)
+	testutil.Must(t, err)
 }
 
 func TestClonesCountTheirOwnSpace(t *testing.T) {
@@ -380,16 +380,16 @@ func TestClonesCountTheirOwnSpace(t *testing.T) {
 	x.SetCapacity(100*sysio.PageSize, 0)
 	mapped(t, x, "f", 10)
 	f := create(t, x, "g", "")
-	must(t, f.Allocate(0, sysio.PageSize))
-	must(t, f.Close())
-	must(t, create(t, x, "unsynced", strings.Repeat("x", 3*sysio.PageSize)).Close())
+	testutil.Must(t, f.Allocate(0, sysio.PageSize))
+	testutil.Must(t, f.Close())
+	testutil.Must(t, create(t, x, "unsynced", strings.Repeat("x", 3*sysio.PageSize)).Close())
 	for _, c := range []struct {
 		name string
 		fs   *FS
 		want int64
 	}{{"kill", x.Kill(), 14}, {"power cut", x.PowerCut(nil), 10}} {
 		u, err := c.fs.DiskUsage("/")
-		must(t, err)
+		testutil.Must(t, err)
 		if u.Used != c.want*sysio.PageSize {
 			t.Errorf("%s: %d pages used, want %d", c.name, u.Used/sysio.PageSize, c.want)
 		}
@@ -400,13 +400,13 @@ func TestStoresWithoutSpaceAreFound(t *testing.T) {
 	x := New()
 	f := create(t, x, "d", "")
 	defer f.Close()
-	must(t, f.Truncate(4*sysio.PageSize))
-	must(t, f.Allocate(0, 2*sysio.PageSize))
+	testutil.Must(t, f.Truncate(4*sysio.PageSize))
+	testutil.Must(t, f.Allocate(0, 2*sysio.PageSize))
 	m, err := f.Map(4 * sysio.PageSize)
-	must(t, err)
+	testutil.Must(t, err)
 	defer m.Unmap()
 	m.Bytes()[2*sysio.PageSize-1] = 1
-	must(t, x.CheckSpace())
+	testutil.Must(t, x.CheckSpace())
 	if err := m.Populate(sysio.PageSize, 2*sysio.PageSize); !errors.Is(err, syscall.EFAULT) {
 		t.Errorf("Populate of a page without blocks: %v", err)
 	}
@@ -418,7 +418,7 @@ func TestStoresWithoutSpaceAreFound(t *testing.T) {
 
 func TestFaultsSelectCalls(t *testing.T) {
 	x := New()
-	must(t, x.MkdirAll("log/q", 0o755))
+	testutil.Must(t, x.MkdirAll("log/q", 0o755))
 	f := create(t, x, "log/0000", "")
 	defer f.Close()
 	g := create(t, x, "log/q/0000", "")
@@ -471,10 +471,10 @@ func TestObserverSeesBeginAndEnd(t *testing.T) {
 	var events []Event
 	x.Observe(func(e Event) { events = append(events, e) })
 	x.Inject(Fault{Op: OpSyncRange, After: 1})
-	must(t, m.SyncRange(5, 10))
+	testutil.Must(t, m.SyncRange(5, 10))
 	m.SyncRange(0, 1)
 	x.Observe(nil)
-	must(t, x.MkdirAll("z", 0o755))
+	testutil.Must(t, x.MkdirAll("z", 0o755))
 	testutil.Equal(t, "number of events", len(events), 4)
 	testutil.Equal(t, "event 0", events[0], Event{Op: OpSyncRange, Path: "f", Off: 5, N: 10})
 	testutil.Equal(t, "event 1 is done", events[1].Done, true)
@@ -492,25 +492,25 @@ func TestKillReleasesLocksAndKeepsFiles(t *testing.T) {
 	x := New()
 	now := time.UnixMilli(1_700_000_000_000)
 	x.SetClock(func() time.Time { return now })
-	must(t, x.MkdirAll("store/log", 0o755))
+	testutil.Must(t, x.MkdirAll("store/log", 0o755))
 	f := create(t, x, "store/log/0", "abc")
 	defer f.Close()
-	must(t, x.Link("store/log/0", "store/log/1"))
+	testutil.Must(t, x.Link("store/log/0", "store/log/1"))
 	l, err := x.Lock("store/lock")
-	must(t, err)
+	testutil.Must(t, err)
 	defer l.Close()
 	x.Inject(Fault{Op: OpOpen})
 	y := x.Kill()
 	l2, err := y.Lock("store/lock")
-	must(t, err)
-	must(t, l2.Close())
+	testutil.Must(t, err)
+	testutil.Must(t, l2.Close())
 	g := create(t, y, "store/log/1", "ABCD")
-	must(t, g.Close())
+	testutil.Must(t, g.Close())
 	if got := content(t, y, "store/log/0"); got != "ABCD" {
 		t.Errorf("two names became two files: %q", got)
 	}
 	info, err := y.Stat("store/log/0")
-	must(t, err)
+	testutil.Must(t, err)
 	if !info.ModTime.Equal(now) {
 		t.Errorf("time %v", info.ModTime)
 	}
@@ -542,25 +542,18 @@ func TestGrowthOfAMappedFileIsRefused(t *testing.T) {
 func create(t *testing.T, fsys sysio.FS, path string, data string) sysio.File {
 	t.Helper()
 	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o644)
-	must(t, err)
+	testutil.Must(t, err)
 	if data != "" {
 		_, err = f.WriteAt([]byte(data), 0)
-		must(t, err)
+		testutil.Must(t, err)
 	}
 	return f
-}
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 func content(t *testing.T, fsys sysio.FS, path string) string {
 	t.Helper()
 	data, err := sysio.ReadFile(fsys, path)
-	must(t, err)
+	testutil.Must(t, err)
 	return string(data)
 }
 

@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/netio"
 	"peregrine/wire"
 	"peregrine/wire/wiretest"
@@ -20,7 +21,7 @@ import (
 // get responses of the same shape, wherever the captured state can be reproduced.
 func TestResponseShapesMatchApache(t *testing.T) {
 	exchanges, err := wiretest.Load("testdata/frames.jsonl")
-	must(t, err)
+	testutil.Must(t, err)
 	tables := []string{"table", "topicConfigTable", "subscriptionGroupTable", "forbiddenTable", "subscriptionTable",
 		"offsetTable", "data", "attributes",
 		"topicQueueMappingDetailMap", "topicQueueMappingInfoMap"}
@@ -28,7 +29,7 @@ func TestResponseShapesMatchApache(t *testing.T) {
 	compared := 0
 	for _, e := range exchanges {
 		request, err := wiretest.Decode(e.Request)
-		must(t, err)
+		testutil.Must(t, err)
 		b := fixtures[e.Client]
 		if setup := setups[wire.RequestCode(e.Code)]; setup != nil {
 			b = indexed(t)
@@ -40,12 +41,12 @@ func TestResponseShapesMatchApache(t *testing.T) {
 		}
 		reply := b.run(b.processors[wire.RequestCode(e.Code)], b.request(request, 1, "127.0.0.1:40000"))
 		response, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
-		must(t, err)
+		testutil.Must(t, err)
 		if e.Response == nil || differs(wire.RequestCode(e.Code)) {
 			continue
 		}
 		want, err := wiretest.Decode(e.Response)
-		must(t, err)
+		testutil.Must(t, err)
 		compared++
 		if wire.RequestCode(e.Code) == wire.RequestQueryConsumerOffset && wire.ResponseCode(want.Code) == wire.ResponseQueryNotFound {
 			if reply.Code != 0 || reply.Header != (wire.OffsetResponseHeader{}) { // differs on purpose
@@ -139,7 +140,7 @@ var setups = map[wire.RequestCode]func(b *fixture, field func(string) string, e 
 		b.callFrom(7, wire.RequestHeartBeat, strings.Replace(heartbeat(field("consumerGroup"), "T", ""),
 			`"c1"`, strconv.Quote(field("clientId")), 1))
 		want, err := wiretest.Decode(e.Response)
-		must(b.t, err)
+		testutil.Must(b.t, err)
 		b.client = func(_ netio.ConnRef, request *wire.Command) *wire.Command {
 			if wire.RequestCode(request.Code) != wire.RequestGetConsumerRunningInfo {
 				return nil
@@ -152,16 +153,16 @@ var setups = map[wire.RequestCode]func(b *fixture, field func(string) string, e 
 
 func capturedCode(b *fixture, e wiretest.Exchange) wire.ResponseCode {
 	response, err := wiretest.Decode(e.Response)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	return wire.ResponseCode(response.Code)
 }
 
 // capturedTopic returns the topic of the record in a captured response.
 func capturedTopic(b *fixture, e wiretest.Exchange) string {
 	response, err := wiretest.Decode(e.Response)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	var v message.View
-	must(b.t, message.ParseView(response.Body, &v))
+	testutil.Must(b.t, message.ParseView(response.Body, &v))
 	return string(v.Topic)
 }
 
@@ -169,7 +170,7 @@ func capturedTopic(b *fixture, e wiretest.Exchange) string {
 func (b *fixture) recordAt(position, topic, uniqKey string) {
 	b.t.Helper()
 	at, err := strconv.Atoi(position)
-	must(b.t, err)
+	testutil.Must(b.t, err)
 	if at > 0 {
 		b.send("T", 0, "")
 		b.send("T", 0, strings.Repeat("x", at-2*int(b.deps.Store.Wrote())))
@@ -199,13 +200,13 @@ func prepare(t *testing.T, b *fixture, exchanges []wiretest.Exchange, client str
 			continue
 		}
 		request, err := wiretest.Decode(e.Request)
-		must(t, err)
+		testutil.Must(t, err)
 		field := fieldOf(request)
 		completed := int32(-1)
 		found := true
 		if e.Response != nil {
 			want, err := wiretest.Decode(e.Response)
-			must(t, err)
+			testutil.Must(t, err)
 			completed = want.Code
 			offset, ok := want.GetExt("offset")
 			found = ok && string(offset) != "0"

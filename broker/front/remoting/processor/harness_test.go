@@ -81,7 +81,7 @@ func (b *fixture) Push(ref netio.ConnRef, frame []byte) bool {
 	}
 	var d wire.Decoder
 	var request wire.Command
-	must(b.t, d.Decode(frame[4:], &request))
+	testutil.Must(b.t, d.Decode(frame[4:], &request))
 	if response := client(ref, &request); response != nil {
 		response.Opaque = request.Opaque
 		go b.deps.Relay.Complete(ref, response)
@@ -117,25 +117,25 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	args := append([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
 		"maxHashSlotNum=100", "maxIndexNum=1000"}, settings...)
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
-	must(t, err)
+	testutil.Must(t, err)
 	cfg.Resolve(config.ThisMachine())
 	x := faultfs.New()
 	st, err := store.Open(store.Options{FS: x, Config: cfg, Now: b.now})
-	must(t, err)
-	t.Cleanup(func() { must(t, st.Close(true)) })
-	must(t, x.MkdirAll("data/config", 0o755))
+	testutil.Must(t, err)
+	t.Cleanup(func() { testutil.Must(t, st.Close(true)) })
+	testutil.Must(t, x.MkdirAll("data/config", 0o755))
 	quiet := slog.New(slog.DiscardHandler)
 	state := statelogtest.New(t)
 	topicTable, err := topics.Open(topics.Options{FS: x, Path: "data/config/topics.json", Log: state, Queues: st, Logger: quiet,
 		Now: b.now, Settings: topics.Settings{
 			Cluster: "DefaultCluster", Broker: "broker-a", AutoCreate: true, DefaultQueueNums: 8, ClusterTopic: true, BrokerTopic: true,
 			TraceTopic: wire.TraceTopic, TimerWheel: true, ReviveQueueNums: 8, ProtectSystemTopics: true, Permission: 6}})
-	must(t, err)
+	testutil.Must(t, err)
 	groupTable, err := groups.Open(groups.Options{FS: x, Path: "data/config/subscriptionGroup.json", Log: state, Logger: quiet,
 		Now: b.now, AutoCreate: cfg.AutoCreateSubscriptionGroup})
-	must(t, err)
+	testutil.Must(t, err)
 	offsetTable, err := offsets.Open(offsets.Options{FS: x, Path: "data/config/consumerOffset.json", Log: state, Logger: quiet, Now: b.now})
-	must(t, err)
+	testutil.Must(t, err)
 	registry := clients.NewRegistry(clients.Options{Logger: quiet, Notify: func(string) bool { return true }, RealTime: true})
 	b.pulled = offsets.NewPositions(budget.Limited(1 << 20).Open(budget.PullPositions))
 	b.deps = Deps{Cluster: cluster.New(nil, client.Security{}),
@@ -150,24 +150,24 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Stalls:      func() (none stalls.Report) { return none },
 		Boot:        b.now(), Logger: quiet, Now: b.now, SteadyNow: b.now}
 	levels, err := config.ParseDelayLevels(cfg.MessageDelayLevel)
-	must(t, err)
+	testutil.Must(t, err)
 	b.deps.Retries = &Retries{}
 	b.deps.Delays, err = delay.Open(delay.Options{FS: x, Path: "data/config/delayOffset.json", Store: st, Appender: b,
 		IsSkipped: func([]byte, message.QueueID, message.QueueOffset) bool { return false },
 		Journal:   new(statelogtest.Journal),
 		Levels:    levels, Logger: quiet, Now: b.now})
-	must(t, err)
+	testutil.Must(t, err)
 	b.deps.Timers, err = timer.Open(timer.Options{FS: x, Root: "data", Store: st, Appender: b, Journal: new(statelogtest.Journal),
 		Logger: quiet, Now: b.now})
-	must(t, err)
+	testutil.Must(t, err)
 	b.deps.Pops, err = pop.Open(pop.Options{Config: cfg, FS: x, Dir: "data/config", Store: st, Appender: b, Topics: topicTable,
 		Journal: new(statelogtest.Journal),
 		Log:     state,
 		Groups:  groupTable, Offsets: offsetTable, Stats: b.deps.Stats, MemoryWindow: b.MemoryWindow, Ledgers: budget.Limited(1 << 20),
 		Logger: quiet})
-	must(t, err)
+	testutil.Must(t, err)
 	b.deps.Quotas, err = quota.Open(state, statefile.New(x, "data/config/quotas.json", quiet), st.IntN)
-	must(t, err)
+	testutil.Must(t, err)
 	b.deps.State = state
 	b.deps.Lite = lite.New(lite.Options{Config: b.deps.Config, Store: st, Log: state, Topics: topicTable, Groups: groupTable,
 		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
@@ -198,13 +198,6 @@ func (role) Drain(*bool) (wire.DrainBrokerResponseHeader, *wire.Error) {
 	return wire.DrainBrokerResponseHeader{State: wire.DrainOff}, nil
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // call sends a request from connection 1. ext alternates field names and values.
 func (b *fixture) call(code wire.RequestCode, body string, ext ...string) wire.Reply {
 	b.t.Helper()
@@ -217,7 +210,7 @@ func (b *fixture) command(code wire.RequestCode, body string, ext ...string) *wi
 	fields := make([]string, 0, len(ext)/2)
 	for i := 0; i < len(ext); i += 2 {
 		value, err := json.Marshal(ext[i+1])
-		must(b.t, err)
+		testutil.Must(b.t, err)
 		fields = append(fields, fmt.Sprintf("%q:%s", ext[i], value))
 	}
 	header := fmt.Sprintf(`{"code":%d,"extFields":{%s},"flag":0,"language":"JAVA","opaque":1,"version":%d}`, code,
@@ -225,7 +218,7 @@ func (b *fixture) command(code wire.RequestCode, body string, ext ...string) *wi
 	frame := append([]byte{0, byte(len(header) >> 16), byte(len(header) >> 8), byte(len(header))}, header...)
 	var d wire.Decoder
 	c := new(wire.Command)
-	must(b.t, d.Decode(append(frame, body...), c))
+	testutil.Must(b.t, d.Decode(append(frame, body...), c))
 	return c
 }
 
@@ -274,8 +267,8 @@ func (b *fixture) send(topic string, id message.QueueID, body string) {
 	batch := []store.Message{{Queue: q.Sequence(),
 		Record: message.Record{Topic: []byte(topic), QueueID: id, Body: []byte(body), BodyCRC: message.BodyCRC([]byte(body))}}}
 	b.deps.Store.Append(batch)
-	must(b.t, batch[0].Err)
-	must(b.t, q.AppendUnits(batch[0].QueueOffset, []store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
+	testutil.Must(b.t, batch[0].Err)
+	testutil.Must(b.t, q.AppendUnits(batch[0].QueueOffset, []store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
 }
 
 // request wraps cmd as a request from the connection in slot.

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -27,8 +28,8 @@ func (b *fixture) keyed(topic, uniq, keys, tags string) message.PhyOffset {
 	batch := []store.Message{{Queue: b.deps.Store.Queue(topic, 0).Sequence(),
 		Record: message.Record{Topic: []byte(topic), Body: []byte(uniq), BodyCRC: message.BodyCRC([]byte(uniq)), Properties: props}}}
 	b.deps.Store.Append(batch)
-	must(b.t, batch[0].Err)
-	must(b.t, b.deps.Store.Queue(topic, 0).AppendUnits(batch[0].QueueOffset,
+	testutil.Must(b.t, batch[0].Err)
+	testutil.Must(b.t, b.deps.Store.Queue(topic, 0).AppendUnits(batch[0].QueueOffset,
 		[]store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
 	record := []store.IndexRecord{{Phy: batch[0].PhyOffset, StoreTime: b.now(), Topic: []byte(topic), Properties: props}}
 	for {
@@ -39,7 +40,7 @@ func (b *fixture) keyed(topic, uniq, keys, tags string) message.PhyOffset {
 		if !errors.Is(err, store.ErrIndexFull) {
 			b.t.Fatal(err)
 		}
-		must(b.t, b.deps.Store.Index().NextFile())
+		testutil.Must(b.t, b.deps.Store.Index().NextFile())
 	}
 }
 
@@ -47,7 +48,7 @@ func (b *fixture) keyed(topic, uniq, keys, tags string) message.PhyOffset {
 func indexed(t *testing.T, settings ...string) *fixture {
 	b := newFixture(t, settings...)
 	_, err := b.deps.Store.Index().Recover(noQuit)
-	must(t, err)
+	testutil.Must(t, err)
 	return b
 }
 
@@ -71,7 +72,7 @@ func bodies(t *testing.T, response []byte) []string {
 	var list []string
 	for len(response) > 0 {
 		var v message.View
-		must(t, message.ParseView(response, &v))
+		testutil.Must(t, message.ParseView(response, &v))
 		list = append(list, string(v.Body))
 		response = response[v.Size:]
 	}
@@ -171,7 +172,7 @@ func TestIncompleteIndexIsReported(t *testing.T) {
 	reply := b.call(wire.RequestQueryMessage, "", queryFields("T", "a")...)
 	b.expect("before recovery", reply, wire.ResponseQueryNotFound, "the index is incomplete", "")
 	_, err := b.deps.Store.Index().Recover(noQuit)
-	must(t, err)
+	testutil.Must(t, err)
 	b.keyed("T", "id-1", "a", "")
 	b.indexLag = 1 << 30
 	reply = b.call(wire.RequestQueryMessage, "", queryFields("T", "a")...)

@@ -354,7 +354,7 @@ func TestTopicsByAdministrators(t *testing.T) {
 
 	r := b.call(21, "")
 	var all wire.TopicConfigSerializeWrapper
-	must(t, wire.DecodeBody(r.Body, &all))
+	testutil.Must(t, wire.DecodeBody(r.Body, &all))
 	total := int(*r.Header.(wire.GetAllTopicConfigResponseHeader).TotalTopicNum)
 	if len(all.TopicConfigTable) != total || all.TopicConfigTable["L2"].Perm != 4 || all.DataVersion.Counter != 3 {
 		t.Errorf("%d of %d topics at %+v", len(all.TopicConfigTable), total, all.DataVersion)
@@ -364,7 +364,7 @@ func TestTopicsByAdministrators(t *testing.T) {
 	for seq := 0; seq < total; seq += 5 {
 		r := b.call(21, "", "topicSeq", fmt.Sprint(seq), "maxTopicNum", "5", "dataVersion", version)
 		var page wire.TopicConfigSerializeWrapper
-		must(t, wire.DecodeBody(r.Body, &page))
+		testutil.Must(t, wire.DecodeBody(r.Body, &page))
 		for name := range page.TopicConfigTable {
 			paged[name] = true
 		}
@@ -422,7 +422,7 @@ func TestGroupsByAdministrators(t *testing.T) {
 	b.expect("forbidden", b.call(353, "", "group", "g", "topic", "T"), 0, "", `"readable":false`)
 	r := b.call(201, "")
 	var all wire.SubscriptionGroupWrapper
-	must(t, wire.DecodeBody(r.Body, &all))
+	testutil.Must(t, wire.DecodeBody(r.Body, &all))
 	if total := int(*r.Header.(wire.GetAllSubscriptionGroupResponseHeader).TotalGroupNum); total != 12 ||
 		len(all.SubscriptionGroupTable) != total || all.ForbiddenTable["g"]["T"] != 4 {
 		t.Errorf("%d groups, forbidden %v", total, all.ForbiddenTable)
@@ -492,7 +492,7 @@ func TestSettingsOverTheWire(t *testing.T) {
 		t.Errorf("%d lines", len(lines))
 	}
 	var version wire.DataVersion
-	must(t, json.Unmarshal([]byte(r.Header.(wire.GetBrokerConfigResponseHeader).Version), &version))
+	testutil.Must(t, json.Unmarshal([]byte(r.Header.(wire.GetBrokerConfigResponseHeader).Version), &version))
 	if version.Counter != 1 {
 		t.Errorf("after one change: %+v", version)
 	}
@@ -503,18 +503,18 @@ func TestSettingsAreWrittenIntoTheFile(t *testing.T) {
 	b := newFixture(t)
 	b.deps.ConfigFile = b.deps.Config.Get().StorePathRootDir + "/broker.conf"
 	b.processors = Processors(b.deps)
-	must(t, sysio.AtomicWriteFile(b.deps.FS, b.deps.ConfigFile, []byte("# ours\r\nfileReservedTime = 48\r\nmine=1"), false))
+	testutil.Must(t, sysio.AtomicWriteFile(b.deps.FS, b.deps.ConfigFile, []byte("# ours\r\nfileReservedTime = 48\r\nmine=1"), false))
 	b.expect("change", b.call(25, "fileReservedTime=50\ndeleteWhen=05\n"), 0, "", "")
 	text, err := sysio.ReadFile(b.deps.FS, b.deps.ConfigFile)
-	must(t, err)
+	testutil.Must(t, err)
 	if want := "# ours\r\nfileReservedTime=50\r\nmine=1\r\ndeleteWhen=05\r\n"; string(text) != want {
 		t.Errorf("broker.conf is %q, want %q", text, want)
 	}
 	// If a crash left only the backup, the change is applied to its content.
-	must(t, b.deps.FS.Rename(b.deps.ConfigFile, b.deps.ConfigFile+".bak"))
+	testutil.Must(t, b.deps.FS.Rename(b.deps.ConfigFile, b.deps.ConfigFile+".bak"))
 	b.expect("change", b.call(25, "deleteWhen=06\n"), 0, "", "")
 	text, err = sysio.ReadFile(b.deps.FS, b.deps.ConfigFile)
-	must(t, err)
+	testutil.Must(t, err)
 	if want := "# ours\r\nfileReservedTime=50\r\nmine=1\r\ndeleteWhen=06\r\n"; string(text) != want {
 		t.Errorf("broker.conf is %q, want %q", text, want)
 	}
@@ -547,7 +547,7 @@ func TestRuntimeInfo(t *testing.T) {
 	}
 	r := b.call(28, "")
 	var body wire.KVTable
-	must(t, wire.DecodeBody(r.Body, &body))
+	testutil.Must(t, wire.DecodeBody(r.Body, &body))
 	for key, want := range map[string]string{
 		"putTps": "1.0 1.0 1.0", "getTransferredTps": "2.0 2.0 2.0", "getFoundTps": "1.0 1.0 1.0", "getMissTps": "0.0 0.0 0.0",
 		"getTotalTps": "1.0 1.0 1.0",

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 	"peregrine/wire/wiretest"
 )
@@ -17,13 +18,13 @@ import (
 func replay(t *testing.T, path string) map[wire.RequestCode]int {
 	t.Helper()
 	exchanges, err := wiretest.Load(path)
-	must(t, err)
+	testutil.Must(t, err)
 	b := newFixture(t)
 	compared := map[wire.RequestCode]int{}
 	for _, e := range exchanges {
 		code := wire.RequestCode(e.Code)
 		request, err := wiretest.Decode(e.Request)
-		must(t, err)
+		testutil.Must(t, err)
 		if code == wire.RequestSendMessageV2 {
 			b.send(fieldOf(request)("b"), 0, string(request.Body))
 			continue
@@ -36,9 +37,9 @@ func replay(t *testing.T, path string) map[wire.RequestCode]int {
 			reply = b.run(process, b.request(request, uint32(e.Client[len(e.Client)-1]), "127.0.0.1:40000"))
 		}
 		response, err := wiretest.Decode(wire.AppendReply(nil, request.Encoding, request.Opaque, &reply))
-		must(t, err)
+		testutil.Must(t, err)
 		want, err := wiretest.Decode(e.Response)
-		must(t, err)
+		testutil.Must(t, err)
 		if code == wire.RequestHeartBeat {
 			continue // only registers members; compared in another test
 		}

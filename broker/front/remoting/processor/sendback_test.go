@@ -41,8 +41,8 @@ func (b *fixture) stored(topic string, reconsumeTimes int32, properties string) 
 		StoreHost: message.Host{IPLen: 4, Port: 2}, Properties: []byte(text),
 		SysFlag: message.SysFlagTransactionCommit, PreparedTransactionOffset: 3}, Queue: b.deps.Store.Queue(topic, 1).Sequence()}}
 	b.deps.Store.Append(batch)
-	must(b.t, batch[0].Err)
-	must(b.t, b.deps.Store.Queue(topic, 1).AppendUnits(batch[0].QueueOffset,
+	testutil.Must(b.t, batch[0].Err)
+	testutil.Must(b.t, b.deps.Store.Queue(topic, 1).AppendUnits(batch[0].QueueOffset,
 		[]store.Unit{{Phy: batch[0].PhyOffset, Size: int32(batch[0].Size())}}))
 	return strconv.FormatInt(int64(batch[0].PhyOffset), 10)
 }
@@ -204,7 +204,7 @@ func TestSentBackRecordsMatchApache(t *testing.T) {
 		switch topic := string(v.Topic); {
 		case topic == message.ScheduleTopic:
 			_, phy, err := message.ParseOffsetMsgID(origin)
-			must(t, err)
+			testutil.Must(t, err)
 			was := byPosition[phy]
 			level, _ := message.GetProperty(v.Properties, message.PropertyDelay)
 			n, _ := message.ParseInt32(level)

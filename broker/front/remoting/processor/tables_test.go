@@ -11,6 +11,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -100,7 +101,7 @@ func TestRetriesGoToReadableQueues(t *testing.T) {
 
 func TestRuntimeInfoHasTheExportersKeys(t *testing.T) {
 	var info wire.KVTable
-	must(t, wire.DecodeBody(newFixture(t).call(28, "").Body, &info))
+	testutil.Must(t, wire.DecodeBody(newFixture(t).call(28, "").Body, &info))
 	for key, pattern := range map[string]string{
 		"brokerVersion": "513", "sendThreadPoolQueueCapacity": `\d+`, "pullThreadPoolQueueCapacity": `\d+`,
 		"queryThreadPoolQueueCapacity": `\d+`, "putMessageEntireTimeMax": `\d+`, "getMessageEntireTimeMax": `\d+`,
