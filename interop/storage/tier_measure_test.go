@@ -154,6 +154,12 @@ func TestMeasureTierCatchUp(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		sizes := make([]int64, len(list))
+		for i, object := range list {
+			data, err := objects.Get(t.Context(), object.Name, 0, 64<<20)
+			interop.Must(t, err)
+			sizes[i] = int64(len(data))
+		}
 		// rate runs one reader for each queue, and returns MiB/s.
 		rate := func(read func(id int, bytes *atomic.Int64) error) float64 {
 			var g errgroup.Group
@@ -171,7 +177,7 @@ func TestMeasureTierCatchUp(t *testing.T) {
 		for range tierRounds {
 			raw = append(raw, rate(func(id int, bytes *atomic.Int64) error {
 				for i := id; i < len(list); i += tierQueues {
-					for at := int64(0); at < list[i].Size; at += rangeBytes {
+					for at := int64(0); at < sizes[i]; at += rangeBytes {
 						data, err := objects.Get(t.Context(), list[i].Name, at, rangeBytes)
 						if bytes.Add(int64(len(data))); err != nil {
 							return err
