@@ -433,6 +433,22 @@ func TestBackupFollowsALogThatHasLostItsEnd(t *testing.T) {
 	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaaacc")
 }
 
+// The log loses the end-of-file mark after a saved record, and a small message takes its place.
+func TestBackupFollowsALogThatHasLostTheEndOfAFile(t *testing.T) {
+	t.Parallel()
+	b, target := Start(t, With(smallLog...)), faultfs.New()
+	sendLarge(b, "a", 3)
+	earlier := b.Disk.(*faultfs.FS).Kill()
+	sendLarge(b, "b", 1)
+	save(t, target, sourceOf(t, "master", b))
+
+	b.Restart(earlier)
+	b.Connect().MustSend(SendHeader("T", 0, ""), []byte("c"))
+	sendLarge(b, "d", 1)
+	save(t, target, sourceOf(t, "master", b))
+	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaacd")
+}
+
 func TestBackupOutlastsRetention(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(Expiring...)), faultfs.New()

@@ -31,7 +31,7 @@
 //     and consumer offsets need the log as it is at that time.
 //  4. It copies what the log has gained, up to the end of the snapshot.
 //
-// A piece that the directory already has is kept if the replica has the same last record. A
-// failover or a power cut can give the offsets of that piece to other records, and then it is
-// copied again.
+// A piece that the directory already has is kept if the replica has the same last record and
+// end-of-file mark. A failover or a power cut can give the offsets of that piece to other records,
+// and then it is copied again.
 package backup

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -162,18 +163,33 @@ func (t *transfer) findPiece(start, end int64) (_ piece, found bool, _ error) {
 		if p.End > end || (p.Modified == 0 && !t.isIntact(&p)) {
 			continue
 		}
-		// The header has the record's offset, times and hosts, and the CRC of its body. Two logs
-		// that have the same record are the same before it.
-		own := make([]byte, min(message.RecordBytesMin, p.End-p.Last))
-		if _, err := sysio.ReadFileAt(t.FS, t.dir.file(p.name()), own, p.Last-p.Start); err != nil {
-			return p, false, err
-		}
-		_, theirs, err := t.readLog(t.ctx, p.Last, len(own))
-		if err != nil || bytes.Equal(own, theirs) {
-			return p, err == nil, err
+		if ok, err := t.sourceHas(p); ok || err != nil {
+			return p, ok, err
 		}
 	}
 	return piece{}, false, nil
+}
+
+// sourceHas reports whether the source's log ends like a piece. A record's header has its offset,
+// times and hosts, and the CRC of its body, so two logs with the same header are the same up to the
+// end of that record. An end-of-file mark after the record is compared too, because a failover may
+// have put a small record in its place.
+func (t *transfer) sourceHas(p piece) (bool, error) {
+	at := p.Last
+	for _, n := range []int64{message.RecordBytesMin, message.BlankBytes} {
+		own := make([]byte, min(n, p.End-at))
+		if _, err := sysio.ReadFileAt(t.FS, t.dir.file(p.name()), own, at-p.Start); err != nil {
+			return false, err
+		}
+		_, theirs, err := t.readLog(t.ctx, at, len(own))
+		if err != nil || !bytes.Equal(own, theirs) {
+			return false, err
+		}
+		if at += int64(binary.BigEndian.Uint32(own)); at > p.End-message.BlankBytes {
+			break
+		}
+	}
+	return true, nil
 }
 
 // isIntact verifies a piece that an earlier run has written.
