@@ -129,7 +129,7 @@ func (m *Manifest) isValid() bool {
 	}
 	for i, p := range m.Log {
 		follows := (i == 0 && p.Start >= 0 && p.Start%m.SegmentBytes == 0) || (i > 0 && p.Start == m.Log[i-1].End)
-		if !follows || p.End <= p.Start || (p.End-1)/m.SegmentBytes != p.Start/m.SegmentBytes {
+		if !follows || p.Last < p.Start || p.Last > p.End-message.BlankBytes || (p.End-1)/m.SegmentBytes != p.Start/m.SegmentBytes {
 			return false
 		}
 	}

@@ -21,7 +21,8 @@ func withManifest(t *testing.T, text string) directory {
 	return d
 }
 
-const validManifest = `{"format":1,"segmentBytes":100,"snapshot":"s","log":[{"start":100,"end":150},{"start":150,"end":200}]}`
+const validManifest = `{"format":1,"segmentBytes":100,"snapshot":"s",
+	"log":[{"start":100,"end":150,"last":120},{"start":150,"end":200,"last":170}]}`
 
 func TestManifestMustDescribeAContiguousLog(t *testing.T) {
 	if m, err := withManifest(t, validManifest).readManifest(); err != nil || m.LogBytes() != 100 {
@@ -36,6 +37,8 @@ func TestManifestMustDescribeAContiguousLog(t *testing.T) {
 		{`"start":150`, `"start":151`, "damaged"},
 		{`"end":200`, `"end":201`, "damaged"},
 		{`"end":200`, `"end":150`, "damaged"},
+		{`"last":170`, `"last":270`, "damaged"},
+		{`"last":170`, `"last":70`, "damaged"},
 	} {
 		_, err := withManifest(t, strings.Replace(validManifest, c[0], c[1], 1)).readManifest()
 		if err == nil || !strings.Contains(err.Error(), c[2]) {
