@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -32,6 +33,11 @@ func TestBackupAndRestore(t *testing.T) {
 	expectCommand(t, "backup "+dir+at, exit.OK, "broker-a  "+s.addr)
 	expectCommand(t, "backup --rate unlimited --json "+dir+at, exit.OK, `"broker":"broker-a"`, `"hasTier":false`)
 	expectCommand(t, "backup --rate 50 "+dir+at, exit.Usage, "at least 1MiB")
+	expectCommand(t, "backup "+filepath.Join(dir, "broker-a")+at, exit.Failed, "for one broker name; pass "+dir+"\n")
+	expectCommand(t, "backup "+filepath.Join(dir, "unmounted", "x")+at, exit.Failed, "unmounted does not exist")
+	if code := Main("v9.9.9", []string{"backup", "", "-n", s.nameServer}, io.Discard, io.Discard); code != exit.Usage {
+		t.Errorf("an empty directory name gives the exit code %d", code)
+	}
 	s.check(filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
 		info, err := os.Stat(path)
 		if err == nil && info.Size() > 0 && info.Mode()&0o077 != 0 {

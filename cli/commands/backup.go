@@ -30,6 +30,9 @@ func (a *app) backupCommand() *cobra.Command {
 			if rate != "unlimited" && (err != nil || int64(bytes) < 1<<20) {
 				return admin.Usagef("--rate must be unlimited, or at least 1MiB")
 			}
+			if args[0] == "" {
+				return admin.Usagef("DIRECTORY is empty")
+			}
 			// Each response is a new buffer, and little else is on the heap. With the default
 			// setting, the garbage collector would run every few responses and take half of the
 			// time.

@@ -78,8 +78,8 @@ type saver struct {
 // Save brings the backup of a broker name up to date. It tries the slaves and then the master, and
 // each continues where the one before has failed. After an error the previous backup is intact.
 func Save(ctx context.Context, o Options) (Result, error) {
-	if !filepath.IsLocal(o.Broker) || filepath.Base(o.Broker) != o.Broker {
-		return Result{}, fmt.Errorf("the broker name %q cannot be the name of a directory; rename the broker", o.Broker)
+	if err := o.checkDir(); err != nil {
+		return Result{}, err
 	}
 	s := &saver{Options: o, dir: directory{o.FS, filepath.Join(o.Dir, o.Broker)}}
 	if err := s.askMaster(ctx); err != nil {
@@ -106,6 +106,22 @@ func Save(ctx context.Context, o Options) (Result, error) {
 	return result, s.commit(result.Manifest)
 }
 
+// checkDir refuses a place where a restore would not find the backup.
+func (o Options) checkDir() error {
+	if !filepath.IsLocal(o.Broker) || filepath.Base(o.Broker) != o.Broker {
+		return fmt.Errorf("the broker name %q cannot be the name of a directory; rename the broker", o.Broker)
+	}
+	parent := filepath.Join(o.Dir, "..")
+	if _, err := o.FS.Stat(parent); errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s does not exist; create or mount it", parent)
+	}
+	// Restore accepts such a directory too, and would take its old backup instead of the new one.
+	if _, err := o.FS.Stat(filepath.Join(o.Dir, manifestName)); err == nil {
+		return fmt.Errorf("%s is the part of a backup for one broker name; pass %s", o.Dir, parent)
+	}
+	return nil
+}
+
 // askMaster notes the end of the master's log. Every message that has been acknowledged so far is
 // before that end.
 func (s *saver) askMaster(ctx context.Context) (err error) {
@@ -115,7 +131,7 @@ func (s *saver) askMaster(ctx context.Context) (err error) {
 		return err
 	}
 	if !s.master.IsMaster || s.master.SegmentBytes <= 0 {
-		return fmt.Errorf("%s is not the master now, and may lack messages; repeat the backup when the election is over", s.Master)
+		return fmt.Errorf("%s is not the master now, and may lack messages; repeat the backup when there is a master", s.Master)
 	}
 	s.tailAt = max(s.master.End-tailBytes, s.segmentOf(s.master.End-1), s.master.First)
 	_, s.tail, err = s.Master.ReadLog(ctx, s.tailAt, int(s.master.End-s.tailAt))
