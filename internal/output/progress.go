@@ -33,14 +33,17 @@ func (p *Progress) Show(done, total int64) {
 	if p.terminal {
 		pause = 100 * time.Millisecond
 	}
+	if p.began.IsZero() {
+		p.began = now
+		p.first = done
+		if !p.terminal {
+			p.shown = now // a short task prints no line at its start, which cron would mail
+		}
+	}
 	if total <= 0 || (done < total && now.Sub(p.shown) < pause) {
 		return
 	}
 	p.shown = now
-	if p.began.IsZero() {
-		p.began = now
-		p.first = done
-	}
 	share := min(max(float64(done)/float64(total), 0), 1)
 	text := fmt.Sprintf("%3.0f%%  %d of %d MiB", 100*share, done>>20, total>>20)
 	if took := now.Sub(p.began); done > p.first && done < total && took > 0 {
