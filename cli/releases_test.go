@@ -192,9 +192,12 @@ func (n *savedNode) open() {
 
 	// The second delay level becomes short, so that its waiting messages are delivered. Nothing
 	// expires, however old the store is.
+	// The broker chooses its own port, because it also needs a free port two below.
+	settings := append(n.settings, "messageDelayLevel=1s 1s", "fileReservedTime=1000000", "listenPort=0")
 	var log testutil.Log
-	server, err := node.Start(config.Arguments{Settings: append(n.settings, "messageDelayLevel=1s 1s", "fileReservedTime=1000000")}, &log)
+	server, err := node.Start(config.Arguments{Settings: settings}, &log)
 	n.check(err)
+	n.broker = server.Addrs().Broker
 	defer func() {
 		err := server.Stop()
 		if err != nil || n.t.Failed() || regexp.MustCompile(`level=ERROR|corrupt|skipping`).MatchString(log.String()) {
