@@ -151,15 +151,15 @@ func (r *Recorder) record(s Stall) (isNew bool) {
 		longest = append(longest, stall)
 	}
 	slices.SortFunc(longest, longerFirst)
-	r.longest[s.Cause] = notable(longest, s.began)
+	r.longest[s.Cause] = r.notable(longest, s.began)
 	return stall == &s
 }
 
 // notable returns those of the sorted stalls that belong into Report.Longest. It reuses the slice.
-func notable(longest []*Stall, now int64) []*Stall {
+func (r *Recorder) notable(longest []*Stall, now int64) []*Stall {
 	kept, perHour := longest[:0], map[int64]int{}
 	for i, s := range longest {
-		hour := s.began / int64(time.Hour)
+		hour := (s.began - r.started) / int64(time.Hour)
 		perHour[hour]++
 		if i < longestMax || (perHour[hour] <= hourlyMax && now-s.began < int64(hoursKept*time.Hour)) {
 			kept = append(kept, s)
