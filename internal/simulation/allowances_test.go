@@ -70,7 +70,7 @@ var (
 	decisionInGap = allow("decision in a gap", "reference/tiering.md",
 		"After a restart that transaction is checked again, and its commit can be repeated.")
 	retriedTwice = allow("retried twice", "internals/storage-formats.md",
-		"After step 3, message 5 is copied again and so is retried twice.")
+		"a crash between those steps can retry it twice, but cannot lose it.")
 	movedTwice = allow("moved twice", "reference/consumer-groups.md",
 		"A crash during a move can repeat a retry.")
 	resetAgain = allow("reset before a crash", "reference/differences.md",
