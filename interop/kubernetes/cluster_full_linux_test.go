@@ -15,8 +15,8 @@ import (
 
 const (
 	// oldCommit has the code and the chart of the last release, from which users upgrade.
-	oldCommit  = "582311f4d61ddb3a91525bddde4b6f6175f1bf10"
-	oldVersion = "0.5.0"
+	oldCommit  = "70bea97663f71f66badb26547fd912a29a965575"
+	oldVersion = "0.6.0"
 )
 
 // kubernetesPackages come from conda-forge, because Debian has no kubelet and no control plane.
