@@ -75,3 +75,13 @@ func TestBackupSaysThatItLacksTheTier(t *testing.T) {
 	expectCommand(t, "backup "+dir+" -n "+s.nameServer, exit.OK, "does not have the messages that are only in its tier")
 	expectCommand(t, "restore --from "+dir+" --store "+t.TempDir()+testSizes, exit.OK, "only in the tier are not in the backup")
 }
+
+func TestBackupPrefersASlave(t *testing.T) {
+	t.Parallel()
+	master, dir := startServer(t, "brokerRole=ASYNC_MASTER"), t.TempDir()
+	slave := startServer(t, "brokerRole=SLAVE", "brokerId=1", "namesrvAddr="+master.nameServer)
+	at := " -n " + master.nameServer
+	expectCommand(t, "produce orders saved"+at, exit.OK, "")
+	expectCommand(t, "health --min-in-sync 2 --wait 30s"+at, exit.OK, "")
+	expectCommand(t, "backup "+dir+at, exit.OK, "broker-a  "+slave.addr)
+}

@@ -1,0 +1,123 @@
+package broker_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/store/backup"
+	"peregrine/store/snapshot"
+	"peregrine/wire"
+)
+
+// altered is a replica whose responses to ReadLog are changed on their way.
+type altered struct {
+	*source
+	alter func(extent *backup.Extent, data []byte)
+}
+
+func (a altered) ReadLog(ctx context.Context, offset int64, n int) (backup.Extent, []byte, error) {
+	extent, data, err := a.source.ReadLog(ctx, offset, n)
+	a.alter(&extent, data)
+	return extent, data, err
+}
+
+func TestBackupPassesOverASlaveThatDiffers(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsReplica(), With(smallLog...)).Pair()
+	sendLarge(master, "a", 4)
+	for warning, alter := range map[string]func(*backup.Extent, []byte){
+		"lacks the oldest messages":             func(e *backup.Extent, _ []byte) { e.First += e.SegmentBytes },
+		"does not have the state of its master": func(e *backup.Extent, _ []byte) { e.History += "x" },
+		"lacks the newest messages":             func(_ *backup.Extent, data []byte) { clear(data) },
+	} {
+		result, warnings, err := trySave(t, faultfs.New(), sourceOf(t, "master", master), altered{sourceOf(t, "slave", slave), alter})
+		if err != nil || result.Source.String() != "master" || !strings.Contains(warnings, warning) {
+			t.Errorf("the backup from %v has ended with %v, and warned %q instead of %q", result.Source, err, warnings, warning)
+		}
+	}
+}
+
+// A replica without its master's tables would give a backup without topics, groups and users.
+func TestBackupRefusesAnIncompleteReplica(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	if err := (snapshot.Dir{FS: b.Disk, Root: "/data"}).MarkIncomplete(); err != nil {
+		t.Fatal(err)
+	}
+	_, _, err := trySave(t, faultfs.New(), sourceOf(t, "master", b))
+	expectError(t, err, "has yet to get its master's topics")
+}
+
+// The restart adds nothing to the log, so that no request for the log follows the snapshot.
+func TestBackupNoticesARestartBeforeItsSnapshot(t *testing.T) {
+	t.Parallel()
+	b := Start(t, With(smallLog...))
+	sendLarge(b, "a", 1)
+	master := sourceOf(t, "master", b)
+	_, _, err := trySave(t, faultfs.New(), master.once(wire.RequestGetBackupSnapshot, 0, func() {
+		b.Restart(b.Disk.(*faultfs.FS).Kill())
+		master.addr = b.Addr
+	}))
+	expectError(t, err, "has restarted")
+}
+
+// Without these files, a restored broker would refuse its own log, serve without a password, or
+// lack the settings of its name server.
+func TestBackupHasTheFilesOfItsNode(t *testing.T) {
+	t.Parallel()
+	b, target := Start(t), faultfs.New()
+	paths := []string{"/data/peregrine.sizes", "/data/config/acl.plain", "/data/namesrv/kvConfig.json"}
+	for _, path := range paths {
+		err := errors.Join(b.Disk.MkdirAll(filepath.Dir(path), 0o700), sysio.ReplaceWith(b.Disk, path, 0o600, []byte(path)))
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	save(t, target, sourceOf(t, "master", b))
+	err := tryRestore(t, target, b)
+	for _, path := range paths {
+		if got := filesOf(target, "/data")[path]; err != nil || got != path {
+			t.Errorf("the restore has ended with %v, and %s has %q", err, path, got)
+		}
+	}
+}
+
+func TestRestoreNeedsRoomTimeAndAMatchingBackup(t *testing.T) {
+	t.Parallel()
+	b, target := Start(t, With(smallLog...)), faultfs.New()
+	sendLarge(b, "a", 7)
+	manifest := *save(t, target, sourceOf(t, "master", b)).Manifest
+	expectRefused := func(ctx context.Context, disk *faultfs.FS, isOfCluster bool, text string) {
+		t.Helper()
+		c := *b.Config
+		c.BrokerName = "other"
+		c.EnableControllerMode = isOfCluster
+		_, err := backup.Restore(ctx, disk, &c, backupDir+"/test", func(int64, int64) {})
+		if expectError(t, err, text); len(filesOf(disk, "/data")) > 0 {
+			t.Errorf("the store has files, although %v", err)
+		}
+	}
+	expectRefused(t.Context(), target.Kill(), true, "is a backup of broker test, but brokerName is other")
+
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	expectRefused(interrupted, target.Kill(), false, "canceled")
+
+	full := target.Kill()
+	full.SetCapacity(1<<20, 1<<20)
+	expectRefused(t.Context(), full, false, "use a larger disk")
+
+	manifest.Log = manifest.Log[:len(manifest.Log)-1]
+	text, err := json.Marshal(manifest)
+	if err := errors.Join(err, sysio.ReplaceWith(target, backupDir+"/test/backup.json", 0o600, text)); err != nil {
+		t.Fatal(err)
+	}
+	expectRefused(t.Context(), target, false, "the log is not the one that the snapshot needs")
+}
