@@ -47,6 +47,38 @@ func TestSecurityInit(t *testing.T) {
 	}
 }
 
+func TestSecurityMerge(t *testing.T) {
+	dir := t.TempDir()
+	expectOutput(t, "init", run("security init "+dir), "n0/broker.conf")
+	present, merged := filepath.Join(dir, "broker.conf"), filepath.Join(dir, "n0", "broker.conf")
+	// The file has a byte order mark, the line ends of Windows, and no final line end.
+	own := "\ufeff# ours\r\nbrokerName=kept\r\nstorePathRootDir=" + dir + "/kept\r\nauthenticationEnabled = false\r\n" +
+		"peregrine.clusterSecret=" + strings.Repeat("0123456789abcdef", 4) + "\r\nfileReservedTime=7"
+	if err := os.WriteFile(present, []byte(own), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	expectOutput(t, "swapped", run("security merge "+merged+" "+present), "failed: name the present file first")
+	for range 2 {
+		if got := run("security merge " + present + " " + merged); got != "" {
+			t.Fatal(got)
+		}
+		expectOutput(t, "doctor", run("doctor -c "+merged), "clients need TLS and a user, and nodes prove who they are")
+	}
+	text, _ := os.ReadFile(merged)
+	for part, count := range map[string]int{"# ours\r\n": 1, "brokerName=kept": 1, "brokerName": 1, "fileReservedTime=7\r\n": 1,
+		"authenticationEnabled": 1, "0123456789abcdef": 0} {
+		if strings.Count(string(text), part) != count {
+			t.Errorf("the merged file should have %q %d times:\n%s", part, count, text)
+		}
+	}
+	if info, err := os.Stat(merged); err != nil || info.Mode() != 0o600 {
+		t.Errorf("the merged file has a password, but is %v, %v", info, err)
+	}
+	if after, _ := os.ReadFile(present); string(after) != own {
+		t.Errorf("the present file has changed:\n%s", after)
+	}
+}
+
 func TestSecurityRenew(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
 	expectOutput(t, "an empty directory", run("security renew "+dir), "failed: reading the certificate authority")

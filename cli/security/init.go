@@ -71,7 +71,7 @@ func Command() *cobra.Command {
 	}
 	group := &cobra.Command{Use: "security", Short: "Set up TLS and ACL for a node or a cluster", Args: cobra.NoArgs}
 	group.RunE = func(*cobra.Command, []string) error { return group.Help() }
-	group.AddCommand(cmd, addCommand(), renewCommand())
+	group.AddCommand(cmd, addCommand(), mergeCommand(), renewCommand())
 	return group
 }
 
