@@ -42,7 +42,7 @@ func (d *draws) parse(arguments []string) error {
 	pflag.StringVar(&d.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&d.keep, "keep", filepath.Join(os.TempDir(), "peregrine-draws"), "directory for the filled stores and "+drawsFile)
 	pflag.StringVar(&d.profiles, "profile", "", "save a CPU profile of the new build's last run of draw N in DIR/N; that costs some CPU")
-	pflag.BoolVar(&d.write, "write", false, "publish the results in "+resultsFile+" and "+drawsChartFile)
+	pflag.BoolVar(&d.write, "write", false, "publish the results against Apache in both READMEs, "+resultsFile+" and "+drawsChartFile)
 	if err := pflag.CommandLine.Parse(arguments); err != nil {
 		return err
 	}

@@ -105,4 +105,17 @@ func TestPublishedDrawsShowEveryLossAndFailure(t *testing.T) {
 	image := readText(t, drawsChartFile)
 	testutil.Contains(t, "the chart", image, "FAILED: pull, 2 groups", "simulated standard disk", ">0.50<")
 	testutil.Equal(t, "the red bars", strings.Count(image, `class="loss"`), 1)
+	testutil.Contains(t, "the README", readText(t, readmeFile), "In [4 short", "was 2.00 times", "0.50 times**", "failed in 1 of them")
+	testutil.Contains(t, "the Chinese README", readText(t, chineseReadmeFile), "[4 种", "2.00，**最差为 0.50**", "其中 1 种")
+}
+
+func TestPublishedDrawsLeaveOutAnEarlierRelease(t *testing.T) {
+	enterCopyOfThePages(t)
+	rep := reportOfRates(300)
+	earlier := sideResult{Name: "earlier", Median: sample{rate: 7, problems: []string{"exited"}}}
+	rep.results[0].Sides = slices.Insert(rep.results[0].Sides, 1, earlier)
+	testutil.Must(t, rep.publish("Seed 1."))
+	testutil.Contains(t, "the page", readText(t, resultsFile), "| 1 | 100 / 300 |", "Cells list Apache / peregrine.")
+	testutil.Equal(t, "the chart shows a failure", strings.Contains(readText(t, drawsChartFile), "FAILED"), false)
+	testutil.Contains(t, "the terminal", rep.markdown(), "earlier: exited")
 }

@@ -1,10 +1,7 @@
 package main
 
 import (
-	"errors"
 	"fmt"
-	"os"
-	"strings"
 
 	"peregrine/internal/plural"
 
@@ -58,16 +55,4 @@ func (rep *drawsReport) chart() []byte {
 		}
 	}
 	return c.finish()
-}
-
-// publish replaces the draws in the documents. The chart has the ratios, so the table has only the
-// figures.
-func (rep *drawsReport) publish(conditions string) error {
-	names := rep.sideNames()
-	jit := column{"Apache's JIT, %", func(res result) string { return grouped(100 * res.medians[0].jit) }}
-	table := render("draw", rep.rows(), []column{fieldColumn("messages/s", grouped, "rate"),
-		fieldColumn("CPU per message, µs", figure, "cpu"),
-		fieldColumn("p50, ms", figure, "p50"), fieldColumn("p99, ms", figure, "p99"), jit})
-	text := fmt.Sprintf("%s\nCells list %s.\n%s\n%s", table, strings.Join(names, " / "), conditions, rep.summary(names[:len(names)-1]))
-	return errors.Join(publish(resultsFile, "draws", text), os.WriteFile(drawsChartFile, rep.chart(), 0o644))
 }

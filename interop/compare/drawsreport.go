@@ -71,12 +71,15 @@ type drawsReport struct {
 	results []drawResult
 }
 
+func (rep *drawsReport) failedDraws() int {
+	return len(slices.DeleteFunc(slices.Clone(rep.results), func(res drawResult) bool { return !res.hasFailed() }))
+}
+
 func (rep *drawsReport) failure() error {
-	failed := slices.DeleteFunc(slices.Clone(rep.results), func(res drawResult) bool { return !res.hasFailed() })
-	if len(failed) == 0 {
-		return nil
+	if failed := rep.failedDraws(); failed > 0 {
+		return fmt.Errorf("%d of %d draws failed", failed, len(rep.results))
 	}
-	return fmt.Errorf("%d of %d draws failed", len(failed), len(rep.results))
+	return nil
 }
 
 func (rep *drawsReport) worstFirst() []drawResult {
@@ -150,16 +153,20 @@ func drawColumns(others []string) []column {
 			fieldColumn("peak RssAnon, MiB", grouped, "anon"), fieldColumn("seconds", figure, "seconds")})
 }
 
+// advantages returns the ratios to another side, for the draws in which both sides have a rate.
+func (rep *drawsReport) advantages(side int) (rates, cpus []float64) {
+	for _, res := range rep.results {
+		if rate := res.advantage(side, "rate"); rate > 0 {
+			rates = append(rates, rate)
+			cpus = append(cpus, res.advantage(side, "cpu"))
+		}
+	}
+	return rates, cpus
+}
+
 func (rep *drawsReport) summary(others []string) (text string) {
 	for side, name := range others {
-		var rates, cpus []float64
-		for _, res := range rep.results {
-			if rate := res.advantage(side, "rate"); rate > 0 {
-				rates = append(rates, rate)
-				cpus = append(cpus, res.advantage(side, "cpu"))
-			}
-		}
-		if len(rates) > 0 {
+		if rates, cpus := rep.advantages(side); len(rates) > 0 {
 			text += fmt.Sprintf(
 				"Against %s, in the %d of %d draws with figures: worst rate ratio %.2f, median %.2f; median CPU ratio %.2f.\n",
 				name, len(rates), len(rep.results), slices.Min(rates), bench.Median(rates), bench.Median(cpus))

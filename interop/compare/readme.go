@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -36,8 +37,8 @@ var (
 )
 
 // readmeRows run in this order. Consecutive rows with the same setup share Apache's process.
-var readmeRows = []*row{asyncTailRow, syncTailRow, pullApplicationRow, popApplicationRow, grpcApplicationRow, largeGRPCRow,
-	highestRateRow, backlogRow, pipelinedRow, syncRow, startRow}
+var readmeRows = slices.Concat(picturedRows, []*row{pullApplicationRow, popApplicationRow, grpcApplicationRow, largeGRPCRow,
+	highestRateRow, backlogRow, pipelinedRow, syncRow, startRow})
 
 func parseReadme(arguments []string) (o options, selected []*row, err error) {
 	o.rounds = readmeRounds

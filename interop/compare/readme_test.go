@@ -57,7 +57,8 @@ func TestOneRunWritesBothTablesAndBothCharts(t *testing.T) {
 	testutil.Equal(t, "the blue bars", strings.Count(ratios, `class="gain"`), 13)
 	latencies := readText(t, latencyChartFile)
 	testutil.Must(t, xml.Unmarshal([]byte(latencies), &struct{}{}))
-	testutil.Contains(t, "the chart of latencies", latencies, ">ASYNC_FLUSH<", ">SYNC_FLUSH<", ">14<", ">7.0<", ">1.5<")
+	testutil.Contains(t, "the chart of latencies", latencies, ">ASYNC_FLUSH<", ">SYNC_FLUSH<", ">14<", ">7.0<", ">1.5<",
+		">1,000 messages of 1 KiB a second<", ">2,500 messages of 16 KiB a second<")
 }
 
 func TestChartOfLatenciesSaysWhyItCannotBeTrusted(t *testing.T) {
@@ -68,7 +69,8 @@ func TestChartOfLatenciesSaysWhyItCannotBeTrusted(t *testing.T) {
 	} {
 		rep := completeReport()
 		rep.add(syncTailRow, apacheName, []sample{apache})
-		testutil.Contains(t, "the chart", string(rep.latencyChart()), ">ASYNC_FLUSH<", ">SYNC_FLUSH "+want+"<")
+		testutil.Contains(t, "the chart", string(rep.latencyChart()), ">"+want+"<")
+		testutil.Equal(t, "the panels with a doubt", strings.Count(string(rep.latencyChart()), ">("), 1)
 		testutil.Equal(t, "the command fails with "+want, rep.failure() != nil, apache.hasFailed())
 	}
 }

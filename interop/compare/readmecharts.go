@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 	"slices"
@@ -46,18 +47,18 @@ func (rep *readmeReport) ratioChart() []byte {
 	return c.finish()
 }
 
-// Layout of the chart of latencies, in pixels. It has a panel for each flush mode.
+// Layout of the chart of latencies, in pixels. It has a panel for each of picturedRows.
 const (
-	panelTop     = 116
+	panelTop     = 146
 	panelBottom  = panelTop + panelDecades*decadePitch
-	panelLeft    = 84
-	panelPitch   = 410
-	panelWidth   = 340
+	panelLeft    = 56
+	panelPitch   = 275
+	panelWidth   = 234
 	panelDecades = 5 // from lowestMillis to 1 s
 	decadePitch  = 52
 	lowestMillis = 0.01
-	groupPitch   = panelWidth / 4 // of the percentiles
-	columnPitch  = 26             // of the three bars of one percentile
+	groupPitch   = panelWidth / 3 // of the percentiles
+	columnPitch  = 23             // of the three bars of one percentile
 )
 
 // latencySeries are the bars of each percentile. The control is the control of peregrine's rounds.
@@ -66,15 +67,15 @@ var latencySeries = []struct {
 	side        int // in result.medians
 	fields      []string
 }{
-	{"Apache RocketMQ " + apacheVersion, "apache", 0, []string{"p50", "p99", "p999", "slowest"}},
-	{"peregrine", "gain", 1, []string{"p50", "p99", "p999", "slowest"}},
-	{"control: a broker without the volume", "note", 1, []string{"controlP50", "controlP99", "controlP999", "controlSlowest"}},
+	{"Apache RocketMQ " + apacheVersion, "apache", 0, []string{"p50", "p99", "slowest"}},
+	{"peregrine", "gain", 1, []string{"p50", "p99", "slowest"}},
+	{"control: a broker without the volume", "note", 1, []string{"controlP50", "controlP99", "controlSlowest"}},
 }
 
 // latencyChart draws the rows of the tail.
 func (rep *readmeReport) latencyChart() []byte {
 	c := newChart("Latency from producer to consumer, in ms; lower is better",
-		"1,000 messages of 1 KiB a second, on ext4 on a simulated cloud volume, with a writeback every 10 s. The scale is logarithmic.",
+		"On ext4 on a simulated cloud volume, with a writeback every 10 s. The scale is logarithmic.",
 		panelBottom+2*chartMargin)
 	for i, series := range latencySeries {
 		x := chartMargin + i*200
@@ -88,13 +89,19 @@ func (rep *readmeReport) latencyChart() []byte {
 }
 
 func (c *chart) latencyPanel(left int, res result) {
-	c.text("ratio", "middle", left+panelWidth/2, panelTop-10, panelTitle(res))
+	mode, _, _ := strings.Cut(res.title, ",")
+	load := fmt.Sprintf("%s messages of %d KiB a second", grouped(cmp.Or(res.tail.rate, tailRate)), cmp.Or(res.tail.size, bodyBytes)>>10)
+	c.text("ratio", "middle", left+panelWidth/2, panelTop-40, mode)
+	c.text("note", "middle", left+panelWidth/2, panelTop-25, load)
+	if doubt := doubtAbout(res); doubt != "" {
+		c.text("ratio", "middle", left+panelWidth/2, panelTop-10, doubt)
+	}
 	for decade := range panelDecades + 1 {
 		y := panelBottom - decade*decadePitch
 		fmt.Fprintf(c, "<path class=\"card\" d=\"M%d %dh%d\"/>\n", left, y, panelWidth)
 		c.text("note", "end", left-6, y+4, fmt.Sprintf("%.4g", lowestMillis*math.Pow10(decade)))
 	}
-	for group, percentile := range []string{"p50", "p99", "p99.9", "maximum"} {
+	for group, percentile := range []string{"p50", "p99", "maximum"} {
 		middle := left + group*groupPitch + groupPitch/2
 		c.text("label", "middle", middle, panelBottom+20, percentile)
 		for i, series := range latencySeries {
@@ -111,16 +118,15 @@ func (c *chart) latencyPanel(left int, res result) {
 	}
 }
 
-// panelTitle names the flush mode, and says if the figures cannot be trusted.
-func panelTitle(res result) string {
-	mode, _, _ := strings.Cut(res.title, ",")
+// doubtAbout says why the figures cannot be trusted, or returns "".
+func doubtAbout(res result) string {
 	switch {
 	case slices.ContainsFunc(res.medians, sample.hasFailed):
-		return mode + " (FAILED)"
+		return "(FAILED)"
 	case slices.ContainsFunc(res.medians, sample.isDisturbed):
-		return mode + " (the control was disturbed)"
+		return "(the control was disturbed)"
 	case res.medians[0].jit >= warmJITShare:
-		return mode + " (Apache was not warm)"
+		return "(Apache was not warm)"
 	}
-	return mode
+	return ""
 }

@@ -47,16 +47,24 @@ var fourLoopsLines = []readmeLine{
 type readmeLanguage struct {
 	file, heading, ratio, failed, notWarm string
 	footprint                             string // a sentence with the memory, and then the start time
+	draws                                 string // a sentence with the number of draws, the median ratio and the worst ratio
+	failedDraws                           string // a sentence with their number
 	title                                 func(readmeLine) string
 }
 
 var (
 	inEnglish = readmeLanguage{file: readmeFile, heading: "measurement", ratio: "times better", failed: "failed", notWarm: "not warm",
 		footprint: "With those applications, peregrine's RssAnon was at most %s. It started in %s.",
-		title:     func(line readmeLine) string { return line.english }}
+		draws: "In [%d short random workloads](docs/reference/performance.md#drawn-workloads), peregrine's median rate was %.2f " +
+			"times Apache's, and **its worst\n%.2f times**.",
+		failedDraws: " **A broker failed in %d of them.**",
+		title:       func(line readmeLine) string { return line.english }}
 	inChinese = readmeLanguage{file: chineseReadmeFile, heading: "测量项", ratio: "优势倍数", failed: "失败", notWarm: "未充分预热",
 		footprint: "在这些应用的负载下，peregrine 的 RssAnon 最多为 %s。它的启动时间为 %s。",
-		title:     func(line readmeLine) string { return line.chinese }}
+		draws: "在 [%d 种短时间的随机负载](../reference/performance.md#drawn-workloads)中，peregrine 的速率与 Apache 之比的中位数为\n" +
+			"%.2f，**最差为 %.2f**。",
+		failedDraws: "**其中 %d 种负载有 Broker 失败。**",
+		title:       func(line readmeLine) string { return line.chinese }}
 )
 
 // readmeReport holds the results of "compare readme".
@@ -109,7 +117,7 @@ func (rep *readmeReport) results(lines []readmeLine) (results []readmeResult) {
 
 // tailResults returns those rows of the tail that have run, with Apache first.
 func (rep *readmeReport) tailResults() (results []result) {
-	for _, r := range []*row{asyncTailRow, syncTailRow} {
+	for _, r := range picturedRows {
 		if bySide := rep.samples[r]; bySide != nil {
 			results = append(results, resultOf(r, [][]sample{bySide[apacheName], bySide[peregrineName]}))
 		}
@@ -209,6 +217,10 @@ func (rep *readmeReport) details() string {
 		"\n| measurement | Apache's rounds | peregrine's rounds | CPU per message, µs | p50, ms | p99, ms | Apache's JIT, % |\n" +
 		"| --- | ---: | ---: | ---: | ---: | ---: | ---: |\n"
 	for _, res := range rep.results(slices.Concat(readmeLines, fourLoopsLines)) {
+		// The line of an application's latency already has the application's CPU time.
+		if res.side == peregrineName && slices.Equal(res.fields, cpuField) {
+			continue
+		}
 		apache, own := res.medians[0], res.medians[1]
 		text += fmt.Sprintf("| %s | %s | %s | %s | %s | %s | %s |\n", rep.title(res.readmeLine, inEnglish),
 			res.describeRounds(0), res.describeRounds(1),

@@ -52,9 +52,14 @@ type tailLoad struct {
 
 var (
 	tailRows = newTailRows()
-	// The README shows the first two rows, which use ext4 and pulls.
-	asyncTailRow, syncTailRow = tailRows[0], tailRows[1]
+	// The README's picture of the latency shows these rows, which use ext4 and pulls.
+	asyncTailRow, syncTailRow, loadedTailRow = tailRow("tail-ext4"), tailRow("tail-sync-ext4"), tailRow("tail-third")
+	picturedRows                             = []*row{asyncTailRow, syncTailRow, loadedTailRow}
 )
+
+func tailRow(name string) *row {
+	return tailRows[slices.IndexFunc(tailRows, func(r *row) bool { return r.name == name })]
+}
 
 func newTailRows() (all []*row) {
 	for _, load := range []struct {
