@@ -1,6 +1,10 @@
 package grpc
 
-import "testing"
+import (
+	"testing"
+
+	"peregrine/broker/pop"
+)
 
 func TestVersionsOfSDKsAreComparedAsNumbers(t *testing.T) {
 	for version, want := range map[string]bool{
@@ -9,6 +13,19 @@ func TestVersionsOfSDKsAreComparedAsNumbers(t *testing.T) {
 	} {
 		if got := lacksIllegalPollingTime(version); got != want {
 			t.Errorf("version %q counts as older than 5.0.3: %v, want %v", version, got, want)
+		}
+	}
+}
+
+// Only the job that encodes a result owns it. Otherwise the loop may still be reading the result.
+func TestDiscardedJobReleasesTheResultThatItEncodes(t *testing.T) {
+	for _, encoding := range []bool{true, false} {
+		r := &receiver{encoding: encoding}
+		r.pop.Result.Messages = make([]pop.Message, 1)
+		discarded := &job{call: &call{receiver: r}}
+		discarded.ReleaseViews()
+		if isReleased := len(r.pop.Result.Messages) == 0; isReleased != encoding {
+			t.Errorf("with encoding=%v, the result is released: %v", encoding, isReleased)
 		}
 	}
 }
