@@ -140,7 +140,7 @@ const takeoverACL = `{"subject":"User:app","policies":[{"policyType":"Custom","e
 func TestTakeoverOfRocksDB(t *testing.T) {
 	const provider, perRun = "org.apache.rocketmq.auth.%s.provider.Local%sMetadataProvider", 20_000
 	x := newTakeover(t, map[string]string{"storeType": "defaultRocksDB", "mappedFileSizeCommitLog": "4194304", "maxMessageSize": "1048576",
-		"enableLmq": "true", "enableMultiDispatch": "true",
+		"enableLmq": "true", "enableMultiDispatch": "true", "authenticationEnabled": "false",
 		"authenticationMetadataProvider": fmt.Sprintf(provider, "authentication", "Authentication"),
 		"authorizationMetadataProvider":  fmt.Sprintf(provider, "authorization", "Authorization")})
 	fill := func() {
