@@ -16,6 +16,12 @@
 // field for the prepared transaction offset, which no client can set. At a start and on a slave, a
 // statelog.Follower passes the later copies to replay.go, so nothing is delivered twice.
 //
+// The file is saved every flushDelayOffsetInterval and at shutdown. The copies that it counts are
+// synced first, because a power cut could otherwise keep the new offset and lose the message. If
+// the file or its log offset is missing, the replay starts at the oldest message that is due. If a
+// copy is in a corrupt range, no consumer can read it. Its message is then delivered again, and so
+// are the later messages of its level since the last save.
+//
 // A message that waits for long may be read from the tier; see retain.go.
 //
 // # Concurrency

@@ -18,6 +18,19 @@ import (
 // labelOf), followed by the whole record.
 //
 // Retention syncs the log before it deletes the file, so no crash can take both.
+//
+// The master copies after the file has been expired for 36 hours, within the reserve of the disk,
+// and above diskSpaceCleanForciblyRatio. It also copies out of an unexpired file whose space is
+// needed, if the popped messages take less than half of that file. Up to 5 MiB of each file are
+// copied even beyond a user's share or on a full disk. What cannot be copied keeps the file for the
+// 36 hours, unless the group's offsets are reset.
+//
+// A slave cannot copy, so it keeps the file until the master's copies or the acks have reached it.
+// If it is elected first, it makes the copies itself. It stops waiting 7 days after the expiry,
+// counted from the store times in the log, because its master may have given the messages up, may
+// be Apache RocketMQ or may be gone. Above the disk limit it does not wait for an expired file,
+// except for the 36 hours with cleanFileForciblyEnable=false. A slave does not count the popped
+// messages that it deletes as lost, since the master may have them.
 
 // copyQueueID is the queue of the POP log to which unacknowledged messages are copied before
 // retention deletes their log file.

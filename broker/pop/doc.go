@@ -40,6 +40,9 @@
 // ring at once for what expired while the broker was down. There is no other retry path for a
 // restart.
 //
+// A start also logs the whole state. If that takes several records, a replay applies all of them or
+// none.
+//
 // No step waits for a sync, so a power cut can end the log after any of them:
 //
 //	last step in the log  after the restart
@@ -53,7 +56,8 @@
 //
 //   - The copy (step 3) precedes the ack (step 4) in the same log.
 //   - The replay stops at the first gap in the log, because corruption or a power cut could take
-//     the copy and keep the ack. The replay of the committed offsets raises none after it.
+//     the copy and keep the ack. The replay of the committed offsets raises none after it,
+//     which also protects send-backs and the dead letters of lite topics.
 //   - The snapshot and the committed offsets are written only after the log is synced, so neither
 //     can show step 4 while step 3 is not durable.
 //

@@ -10,6 +10,12 @@
 // So memory and the number of files depend neither on the number of timers nor on their times, and
 // a timer outlives the log file that it came from.
 //
+// A checkpoint is written every 10 s, or sooner after up to 4 MiB of new timers. Eight runs of
+// similar size are merged into one. A merge waits until the free space is twice its size. A run is
+// deleted or rewritten once it is mostly delivered. If the record in an entry is corrupt, it is
+// delivered from the log, provided that the log still has it. Any other corrupt entry is logged and
+// skipped.
+//
 // # Why a timer is never early
 //
 // At 12:00:00.250 a producer asks for a delay of 5 s. Three steps lead to the delivery:

@@ -30,7 +30,11 @@
 // through 9, as its response does. Both have the same identity, so only the first has an effect.
 //
 // A transaction that is immune, has no producer to ask or has been checked before is not copied.
-// The progress stays at its half message, and the round goes on behind it.
+// The progress stays at its half message, and the round goes on behind it. Later half messages that
+// are copied or discarded meanwhile get an op message, so that neither a restart nor Apache checks
+// them again. A start reads all half messages from the progress on. To bound that work, a waiting
+// half message is copied forward once the log has grown by 256 MiB, and by 16 times the size of all
+// waiting half messages.
 //
 // After its last usual check, a transaction is discarded: it is copied to
 // TRANS_CHECK_MAX_TIME_TOPIC, and holds neither the progress nor the log any more. Unless
@@ -43,6 +47,11 @@
 // its op message at once. Those of commits are batched and follow a sync, and after a crash the
 // committed messages stand in for them. A discard is not a decision: the producer may still end the
 // transaction, once.
+//
+// A batch is written within transactionOpBatchInterval. It follows a sync because a power cut could
+// otherwise keep an op message and lose its committed message. The search for committed messages
+// reads the log itself, so it also finds a message that compaction or reserve.time hides from
+// consumers. retain.go keeps that evidence until its op message is written.
 //
 // # Concurrency
 //

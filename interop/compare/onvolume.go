@@ -10,6 +10,23 @@ import (
 	"peregrine/internal/sysio"
 )
 
+// The rows on a volume are set up as follows:
+//
+//   - A loop device with ext4 lies on top of the image that interop/volume serves. peregrine fills
+//     the image once, with 203 interleaved topics of 8 queues. Each broker gets its own volume on
+//     that image, and its writes go to a temporary overlay file. So every start finds the same
+//     store, and an idle broker takes nothing from the budget of the other broker.
+//   - Each broker starts in its own memory cgroup, a child of the command's. With cgroup v2, the
+//     other processes of the command's cgroup must move to a further child, and move back at the
+//     end.
+//   - In production, neither the volume nor the clients take CPU time from the broker. So each
+//     broker, the control and their small applications run with the nice value -15, the volume with
+//     -5, and the client of a catch-up with 0. With SYNC_FLUSH the volume has -19, because each
+//     send waits for it.
+//   - Apache warms up on a volume without limits. With ASYNC_FLUSH it runs inside its proxy.
+//   - What a broker has in memory after running for a while is read beforehand: the hash slots of
+//     the index, and the ends of the active queues.
+
 const (
 	// warmRate is the small application's rate in a warm-up. At its usual rate, Apache's JIT
 	// compiler would need minutes.

@@ -12,8 +12,9 @@
 //   - Only records that are durable in the log are copied, so a crash never leaves the copy ahead.
 //   - A record is synced before its unit is written, and the unit before the copy counts as longer.
 //     Only the units of the last write can be torn, and their records are still in the log.
-//   - A pass writes and syncs new files beside the old ones, then an intent file, and then renames
-//     them. A start completes the renames if it finds the intent, and otherwise removes the files.
+//   - A pass writes and syncs <start>.new files beside the old files, then the file
+//     peregrine.intent, and then renames the new files. A start completes the renames if it finds
+//     the intent, and otherwise removes the new files.
 //   - A start removes the trailing records that are not those of the queue, because the log was
 //     truncated or Apache RocketMQ deleted the topic. A replica then marks the copy incomplete,
 //     and fetches what is missing from its master.

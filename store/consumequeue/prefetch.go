@@ -30,6 +30,16 @@ import (
 //
 // So a tool that looks at a few messages causes no reading ahead, and a consumer that stops leaves
 // at most two windows unread.
+//
+// These reads are not prefetched, and occupy a control worker or a cold reader:
+//
+//   - opening a file, the files of compaction topics, and queue units in a database;
+//   - the first unit of a queue, which decides where a new group starts, between a clean start and
+//     the next deletion of a log file;
+//   - the first page of the log, for the broker's status, if the monitor's polling has not kept
+//     that page in memory;
+//   - a record that is missing again within 2 s of being fetched, for example because its read has
+//     failed.
 
 // Filter tells which records a consumer will skip, so that they need not be fetched. It must be
 // safe for concurrent use.

@@ -10,6 +10,21 @@ import (
 // Apache RocketMQ deletes a topic without a tombstone, and a takeover does not read the log. So a
 // takeover knows only which topics live, and where their queues begin. It saves that among the
 // tombstones, under names that no topic can have, because snapshots and the tier then carry it too.
+//
+//	name     offset                 meaning
+//	^orders  the first message      earlier records of orders enter no queue
+//	^        the end of the log     the takeover is unfinished
+//	*        the end of the log     deletes each topic that has no queue and is not in the table
+//	*orders  the end of the log     orders lived, so * does not apply to it
+//
+// A topic gets a queue start if all its queues begin in the log. A topic without a message gets the
+// end of the log. A slave's table may lack a living topic. So a broker replaces ^ by the last two
+// kinds, and adds the queue starts of the topics without a message, only when it becomes the
+// master.
+//
+// The records before a queue start may be those of a lost queue. So if peregrine.state is missing
+// or Apache has run since, a full scan keeps only the queue starts for which it finds two records
+// with the same queue offset. It keeps all queue starts if there is no queue at all.
 const (
 	// QueueStartPrefix and a topic name the log offset at which the topic's queues begin. Earlier
 	// records of the topic enter no queue. That is weaker than a tombstone, since the topic may

@@ -10,8 +10,14 @@
 //
 // Extents do not overlap, and what none covers is zero. An append adds one without any read.
 //
-// A kill loses the unsynced writes, as otherwise only a power cut does. FS has no boot id, so
-// recovery treats every crash as one.
+// The database has no write-ahead log, since the commit log can rebuild every unit. So a kill loses
+// the unsynced writes, as otherwise only a power cut does. FS has no boot id, so recovery treats
+// every crash as a power cut. A failed write is repeated once a second, and sends are rejected
+// meanwhile. A failed sync stops the database until a restart.
+//
+// The first start after a change of storeType copies the queues, syncs the copy and then deletes
+// the source. If that is interrupted, the next start converts to whichever storeType is configured
+// then. Ext files and Apache's batch queue files remain real files.
 package kvqueue
 
 import (

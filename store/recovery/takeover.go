@@ -22,7 +22,16 @@ import (
 // the same, because a full scan of a terabyte takes hours. Readers validate the old records.
 //
 // The checks in this file decide whether that trust is justified. They change nothing, so a full
-// scan can follow, and they can run while Apache still does.
+// scan can follow, and they can run while Apache still does:
+//
+//   - No queue has a short file or a gap between its files.
+//   - The newest unit of all queues points to a valid record, and no data follows that record.
+//   - Each log file begins with a valid record, and the store times of those records do not go
+//     back.
+//   - The sizes in the units add up to the length of the last two log files. So every record in
+//     those files has a unit.
+//   - If peregrine ran before Apache, it stopped cleanly, knew of no corruption, and the log still
+//     has what was then its end.
 
 // takeoverPlan is the result of the checks.
 type takeoverPlan struct {

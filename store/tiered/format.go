@@ -18,6 +18,26 @@ import (
 	files "peregrine/store/snapshot"
 )
 
+// The name of an object is KIND/epoch-sequence-from-to-hours-part, where from and to are log
+// offsets. The number of an epoch is its generation, followed by six random digits. The kinds are:
+//
+//   - epoch is the claim of a writer: cluster, broker and format version. In its name, from and to
+//     are the last earlier round that counts.
+//   - data has about 4 MiB of blocks of one round and one retention time. The last such object also
+//     has their index of key hashes and log offsets.
+//   - round is the commit. It has each block's queue, offsets, times and checksum, the gaps so far,
+//     and the newest snapshot that needs no later record.
+//   - state is a snapshot's list of files, queue offsets and tombstones, or up to 4 MiB of one
+//     file. Snapshots share unchanged pieces.
+//
+// A block has up to 1 MiB of one queue's records, unchanged. Blocks, pieces and the JSON documents
+// are frames, and each page of an index has a CRC-32C. Records that only a restore needs, such as
+// those of timers and deleted topics, have the retention time 0. Fillers replace a corrupt range of
+// the log.
+//
+// The local manifest in peregrine.tier/ lists the blocks of each queue. It has 156 bytes for each
+// block, and only the heads of each queue's list are in memory.
+
 // formatVersion is the version of the tier's format. It is stored in each writer's claim (epoch),
 // and in the local state.
 const formatVersion = 1

@@ -38,12 +38,18 @@
 // offset it reflects the records; see package statefile. A start replays the later ones. A file may
 // already show some of them, so an entry holds a value and never a difference.
 //
+// A file that lacks anything is written every flushConsumerOffsetInterval, and at a clean stop. It
+// is written only when the whole log is synced and its records cannot be truncated. So no saved
+// offset has passed a message whose retry could be lost. An idle broker without consumers appends
+// no record.
+//
 // # Histories
 //
 // Equal logs give equal tables only from an equal start. A history is a random name for that start.
 // It is lost when the tables get anything that is not from the log, such as a file that Apache
 // RocketMQ has written. A master without a history draws one, and a slave that has another one
-// than its master needs a snapshot.
+// than its master needs a snapshot. The first half of the name stays, so that a replica can
+// recognize a master that was started afresh, and never truncates its log for such a master.
 //
 // # Concurrency
 //

@@ -1,6 +1,25 @@
 // Package deletion finishes the deletions of topics and groups on a master: it removes what the
 // store, POP and the offsets have of them. topics.Table.Delete explains why a deletion has two
 // steps.
+//
+// A failover can undo a state record, but not the removal of files. So a topic is deleted in this
+// order:
+//
+//   - A first state record takes the topic out of the table. The other steps begin when that record
+//     is confirmed, and whichever broker is the master then completes them.
+//   - The store closes the topic's queues, syncs the log, saves the log's end as the tombstone, and
+//     removes the queue files.
+//   - POP saves its snapshot. A second state record removes the consumer offsets, and gives the
+//     slaves the tombstone.
+//
+// Retention drops the tombstones that the log has passed, with three exceptions:
+//
+//   - With a tier, even a tier that is switched off or failing, a tombstone stays until a snapshot
+//     in the tier has it. The tier would otherwise serve the old messages to a new topic of that
+//     name.
+//   - A tombstone stays while a timer names its topic, also a timer that a crash would bring back.
+//   - While a tier has delayed or half messages that have left the log, tombstones stay until there
+//     are store.TombstonesMax. Even then all stay while such a message is pending only in the tier.
 package deletion
 
 import (
