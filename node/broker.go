@@ -45,10 +45,10 @@ func (n *Node) run() (failure Failure, err error) {
 	}
 	defer n.trustNetworks()()
 	if err := CheckFormat(n.machine.FS, n.cfg); err != nil {
-		return StoreFailure, err
+		return StoreFailure, n.explainStore(err)
 	}
 	if err := CheckMembership(n.cfg, n.origins); err != nil {
-		return StoreFailure, err
+		return StoreFailure, n.explainStore(err)
 	}
 	if err := acl.CheckStillSecured(n.machine.FS, n.cfg, n.origins); err != nil {
 		return ConfigFailure, err

@@ -107,11 +107,11 @@ func TestUnusableDirectoryIsExplained(t *testing.T) {
 		t.Fatal(err)
 	}
 	otherUser := &syscall.Credential{Uid: 65534, Gid: 65534}
-	foreign := func(unusable string) {
+	foreign := func(unusable string, settings ...string) {
 		t.Helper()
-		line := interop.FailedStart(t, otherUser, 3, "serve", "--store", dir, "bindAddress=127.0.0.1",
-			fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)),
-			fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", interop.FreeBrokerPort(t)), "peregrine.http=off")
+		args := []string{"serve", "--store", dir, "bindAddress=127.0.0.1", fmt.Sprintf("listenPort=%d", interop.FreeBrokerPort(t)),
+			fmt.Sprintf("peregrine.namesrvListen=127.0.0.1:%d", interop.FreeBrokerPort(t)), "peregrine.http=off"}
+		line := interop.FailedStart(t, otherUser, 3, append(args, settings...)...)
 		for _, part := range []string{unusable, "65534", "permission", "chown"} {
 			if !strings.Contains(line, part) {
 				t.Errorf("%q is missing in: %s", part, line)
@@ -131,6 +131,14 @@ func TestUnusableDirectoryIsExplained(t *testing.T) {
 		if err := os.Remove(subdir); err != nil {
 			t.Fatal(err)
 		}
+	}
+	// The start reads these files before it locks the store.
+	for _, name := range []string{"brokerIdentity", "peregrine.format"} {
+		file := filepath.Join(dir, name)
+		if err := os.WriteFile(file, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		foreign(file, "enableControllerMode=true", "controllerAddr=127.0.0.1:1")
 	}
 }
 
