@@ -73,6 +73,7 @@ func TestPageDurability(t *testing.T) {
 	startBrokerA(h)
 	h.fails("mq0", "peregrine bench sync --duration 100ms --warmup 0s", "responds without syncing")
 	h.page("operate/durability.md").finish()
+	h.sh("mq0", "systemctl restart peregrine")
 	h.prints("mq0", "journalctl -u peregrine", "flush=SYNC_FLUSH")
 }
 
