@@ -299,6 +299,7 @@ func (t *Table) LookupOrCreate(by account.ID, name string) *Group {
 	}
 	g := t.insert(wire.NewSubscriptionGroupConfig(strings.Clone(name)), nil, by)
 	g.origin.Store(&Origin{Created: t.now(), Automatic: true})
+	t.bumpLocked()
 	t.logSoonLocked(g)
 	t.logger.Info("subscription group auto-created", "group", name)
 	return g
@@ -306,7 +307,7 @@ func (t *Table) LookupOrCreate(by account.ID, name string) *Group {
 
 // logSoonLocked adds a group that was created or changed without a record to the next batch.
 func (t *Table) logSoonLocked(g *Group) {
-	t.bumpLocked()
+	t.file.Touch()
 	t.unlogged = append(t.unlogged, g.name)
 	t.log.FlushSoon()
 }

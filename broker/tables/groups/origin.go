@@ -107,7 +107,8 @@ func (t *Table) AdmitsConsumer(g *Group, hasNamespace bool) bool {
 }
 
 // amend changes the origin of a group in the master's table. It may run on an event loop, so the
-// change reaches the state log with the next batch.
+// change reaches the state log with the next batch. The table's version stays, because only Apache
+// RocketMQ's slaves and tools read that version, and they know nothing of origins.
 func (t *Table) amend(g *Group, change func(*Origin)) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
