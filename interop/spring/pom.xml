@@ -7,7 +7,8 @@
   <name>A Spring Boot application with the unmodified RocketMQ starter</name>
 
   <properties>
-    <maven.compiler.release>25</maven.compiler.release>
+    <!-- The starter brings Spring Boot 2.7, which cannot scan the classes of Java 25. The guide's test covers the newest Spring Boot. -->
+    <maven.compiler.release>17</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
   </properties>
 
