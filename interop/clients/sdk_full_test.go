@@ -46,7 +46,7 @@ func TestNodeSDK(t *testing.T) {
 func withAndWithoutTLS(t *testing.T, c interop.Client) {
 	t.Run("plaintext", func(t *testing.T) { sdkSuite(t, c) })
 	t.Run("TLS", func(t *testing.T) {
-		files, values := tlstest.NewAuthority(t).Issue("broker"), maps.Clone(interop.SDKSettings)
+		files, values := tlstest.NewAuthority(t).Issue("localhost"), maps.Clone(interop.SDKSettings)
 		values["tlsCertPath"] = files.Cert
 		values["tlsKeyPath"] = files.Key
 		sdkSuiteWith(t, c, values, []string{"ca=" + files.CA})

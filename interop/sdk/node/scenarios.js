@@ -11,6 +11,8 @@ const options = Object.fromEntries(process.argv.slice(2).map(argument => argumen
 const sslEnabled = 'ca' in options;
 if (sslEnabled) {
   process.env.GRPC_DEFAULT_SSL_ROOTS_FILE_PATH = options.ca;
+  // That library sends the endpoint's host as the TLS server name, for which Node.js refuses an address.
+  options.endpoint = options.endpoint.replace('127.0.0.1', 'localhost');
 }
 const { ConsumeResult, Producer, PushConsumer, SimpleConsumer } = require('rocketmq-client-nodejs');
 
