@@ -22,6 +22,17 @@ import (
 // backupRate is about a quarter of what a standard cloud volume reads in a second.
 const backupRate = "32MiB"
 
+// backupGCPercent returns the garbage collector's setting for a rate, which is 0 for no limit. Each
+// response is a new buffer, and little else is on the heap. With the default setting, the collector
+// would run every few responses, and delay a broker on the same machine. A low rate has small
+// responses, so its heap can grow by a larger factor and still stay under 100 MiB.
+func backupGCPercent(rate uint64) int {
+	if rate > 0 && rate <= 128<<20 {
+		return 800
+	}
+	return 200
+}
+
 func (a *app) backupCommand() *cobra.Command {
 	var rate string
 	cmd := a.command("backup DIRECTORY", "Copy the running brokers into a directory",
@@ -33,10 +44,7 @@ func (a *app) backupCommand() *cobra.Command {
 			if args[0] == "" {
 				return admin.Usagef("DIRECTORY is empty")
 			}
-			// Each response is a new buffer, and little else is on the heap. With the default
-			// setting, the garbage collector would run every few responses and take half of the
-			// time.
-			defer debug.SetGCPercent(debug.SetGCPercent(200))
+			defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent(bytes)))
 			return a.backup(ctx, args[0], int64(bytes))
 		})
 	cmd.Long = "Copy the messages, offsets, topics, groups and users of every broker name into DIRECTORY, while the brokers run.\n" +
