@@ -8,9 +8,9 @@
 // stores its position together with the units. Open rolls back what the log has lost since, and
 // applies the rest.
 //
-// The records of deletions are in rmq_sys_LMQ_DELETION. The database has a key for each unit, the
-// offset range of each queue, and the position and checksum of the last record that it contains. It
-// is flushed every 10 s, and retention keeps the log that is not yet flushed to it.
+// The database has a key for each unit, the offset range of each queue, and the position and
+// checksum of the last record that it contains. It is flushed every 10 s, and retention keeps the
+// log that is not yet flushed to it.
 //
 // Lock order: Service.follow, which is held during I/O; Service.mu; leaves.
 //

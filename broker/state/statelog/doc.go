@@ -43,6 +43,9 @@
 // offset has passed a message whose retry could be lost. An idle broker without consumers appends
 // no record.
 //
+// A slave that polls Apache RocketMQ notes as peregrineAsOf at which log offset it copied the
+// consumer offsets.
+//
 // # Histories
 //
 // Equal logs give equal tables only from an equal start. A history is a random name for that start.
