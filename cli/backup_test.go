@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
 )
 
 // expectCommand runs a command, and fails unless its output has each text.
@@ -78,7 +79,7 @@ func TestBackupSaysThatItLacksTheTier(t *testing.T) {
 
 func TestBackupPrefersASlave(t *testing.T) {
 	t.Parallel()
-	master, dir := startServer(t, "brokerRole=ASYNC_MASTER"), t.TempDir()
+	master, dir := startServer(t, "brokerRole=ASYNC_MASTER", "haListenPort="+testutil.FreePort(t)), t.TempDir()
 	slave := startServer(t, "brokerRole=SLAVE", "brokerId=1", "namesrvAddr="+master.nameServer)
 	at := " -n " + master.nameServer
 	expectCommand(t, "produce orders saved"+at, exit.OK, "")
