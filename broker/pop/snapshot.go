@@ -51,6 +51,11 @@ type snapshotFile struct {
 func CheckFormat(fsys sysio.FS, dir string) error {
 	path := filepath.Join(dir, snapshotName)
 	// Any other problem with the file is reported when the broker loads it.
+	var version [1]byte
+	if _, err := sysio.ReadFileAt(fsys, path, version[:], 0); err != nil || version[0] <= snapshotVersion {
+		return nil
+	}
+	// Only the checksum of the whole file tells a higher version from a corrupt first byte.
 	data, _ := sysio.ReadFile(fsys, path)
 	if _, err := parseSnapshot(data); errors.Is(err, dataformat.ErrNewer) {
 		return fmt.Errorf("%s: %w", path, err)

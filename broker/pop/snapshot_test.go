@@ -25,5 +25,8 @@ func TestOnlyAnIntactSnapshotOfANewerReleaseStopsTheStart(t *testing.T) {
 		if _, err := file.read(slog.New(slog.DiscardHandler)); !errors.Is(err, want) {
 			t.Errorf("reading %x: %v, want %v", data, err, want)
 		}
+		if err := CheckFormat(file.fs, "/"); !errors.Is(err, want) {
+			t.Errorf("checking %x: %v, want %v", data, err, want)
+		}
 	}
 }
