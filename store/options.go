@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
@@ -124,16 +123,12 @@ func Check(fsys sysio.FS, c *config.Config) error {
 
 // CheckFormat returns a *RefusedError if a newer release has written the store. It only reads.
 func CheckFormat(fsys sysio.FS, c *config.Config) error {
-	err := dataformat.Check(fsys, c.StorePathRootDir, "the store", dataformat.Store)
-	if errors.Is(err, fs.ErrPermission) {
-		return err // the caller adds the remedy, for which it needs the cause
-	}
-	if err != nil {
-		return base.Refuse(c.StorePathRootDir, "%v", err)
+	if err := dataformat.Check(fsys, c.StorePathRootDir, "the store", dataformat.Store); err != nil {
+		return base.Refuse(c.StorePathRootDir, "%w", err)
 	}
 	// Any other problem with the state file only makes recovery scan the whole log.
 	if _, err := datadir.ReadState(fsys, c.StorePathRootDir); errors.Is(err, dataformat.ErrNewer) {
-		return base.Refuse(c.StorePathRootDir, "%v", err)
+		return base.Refuse(c.StorePathRootDir, "%w", err)
 	}
 	return nil
 }

@@ -89,6 +89,7 @@ type RefusedError struct {
 	Path       string
 	Reason     string
 	Repairable bool // dump --repair can fix the problem
+	cause      error
 }
 
 func (e *RefusedError) Error() string { return "store: " + e.Path + ": " + e.Reason }
@@ -96,9 +97,13 @@ func (e *RefusedError) Error() string { return "store: " + e.Path + ": " + e.Rea
 // Is makes errors.Is(err, ErrRefused) true.
 func (e *RefusedError) Is(target error) bool { return target == ErrRefused }
 
-// Refuse returns a *RefusedError with a formatted reason.
+func (e *RefusedError) Unwrap() error { return e.cause }
+
+// Refuse returns a *RefusedError with a formatted reason. Like fmt.Errorf, it wraps the argument of
+// %w, so that the caller can add the remedy for a missing permission.
 func Refuse(path, format string, args ...any) error {
-	return &RefusedError{Path: path, Reason: fmt.Sprintf(format, args...)}
+	reason := fmt.Errorf(format, args...)
+	return &RefusedError{Path: path, Reason: reason.Error(), cause: reason}
 }
 
 // Repairable reports whether dump --repair can fix the problem.
