@@ -203,9 +203,7 @@ type exportReader struct {
 }
 
 func newExportReader(source io.Reader) *exportReader {
-	lines := bufio.NewScanner(textfile.NewReader(source))
-	lines.Buffer(make([]byte, 64<<10), exportLineBytesMax)
-	return &exportReader{lines: lines}
+	return &exportReader{lines: textfile.NewScanner(textfile.NewReader(source), exportLineBytesMax)}
 }
 
 // next returns nil at the end of a complete file. An error names the line.

@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"fmt"
@@ -166,8 +165,8 @@ func (a *app) eachBody(bodies []string, send func([]byte) error) error {
 		// of one letter until the user types the next line.
 		input = a.stdin
 	}
-	lines := bufio.NewScanner(input)
-	for lines.Buffer(nil, wire.MaxFrameSize); lines.Scan(); {
+	lines := textfile.NewScanner(input, wire.MaxFrameSize)
+	for lines.Scan() {
 		if len(lines.Bytes()) == 0 {
 			continue
 		}

@@ -6,6 +6,7 @@
 package textfile
 
 import (
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
@@ -25,6 +26,24 @@ import (
 // The first Read waits until r has given three bytes or has ended.
 func NewReader(r io.Reader) io.Reader {
 	return transform.NewReader(r, unicode.BOMOverride(transform.Nop))
+}
+
+// NewScanner returns a scanner of the lines of text, which fails for a line of more than
+// lineBytesMax. NewReader gives 4 KiB at a time. After each read, bufio.ScanLines would search the
+// unfinished line from its start, so that a line of 16 MiB would take seconds.
+func NewScanner(text io.Reader, lineBytesMax int) *bufio.Scanner {
+	lines := bufio.NewScanner(text)
+	lines.Buffer(nil, lineBytesMax)
+	searched := 0
+	lines.Split(func(data []byte, atEOF bool) (int, []byte, error) {
+		if !atEOF && bytes.IndexByte(data[searched:], '\n') < 0 {
+			searched = len(data)
+			return 0, nil, nil
+		}
+		searched = 0
+		return bufio.ScanLines(data, atEOF)
+	})
+	return lines
 }
 
 // Decode is NewReader for bytes in memory. It returns a new slice.

@@ -20,6 +20,30 @@ func TestAByteOrderMarkSelectsTheEncoding(t *testing.T) {
 	}
 }
 
+func TestLinesAreTheSameHoweverTheInputArrives(t *testing.T) {
+	long := strings.Repeat("x", 10_000)
+	text := "first\r\n\n" + long + "\na\nlast"
+	for _, input := range []io.Reader{strings.NewReader(text), iotest.OneByteReader(strings.NewReader(text))} {
+		var got []string
+		lines := NewScanner(input, 2*len(long))
+		for lines.Scan() {
+			got = append(got, lines.Text())
+		}
+		testutil.Must(t, lines.Err())
+		testutil.Equal(t, "the lines", strings.Join(got, ","), "first,,"+long+",a,last")
+	}
+}
+
+func BenchmarkLongLine(b *testing.B) {
+	line := strings.Repeat("x", 16<<20)
+	b.SetBytes(int64(len(line)))
+	for b.Loop() {
+		if !NewScanner(NewReader(strings.NewReader(line)), 2*len(line)).Scan() {
+			b.Fatal("the scanner has found no line")
+		}
+	}
+}
+
 func TestOtherInputKeepsItsBytes(t *testing.T) {
 	for _, data := range []string{"", "a", "\xff", "\xef\xbb", "\xcf\xfb\xcf\xa2\n", "a\x00b\x00", "a\ufeff"} {
 		testutil.Equal(t, "text", string(Decode([]byte(data))), data)
