@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"peregrine/internal/testutil"
 )
 
 func TestSecurityInit(t *testing.T) {
@@ -77,6 +79,28 @@ func TestSecurityMerge(t *testing.T) {
 	if after, _ := os.ReadFile(present); string(after) != own {
 		t.Errorf("the present file has changed:\n%s", after)
 	}
+}
+
+func TestSecurityMergeDropsNoKeyOfATLSFile(t *testing.T) {
+	dir := t.TempDir()
+	expectOutput(t, "init", run("security init "+dir), "n0/broker.conf")
+	present, tlsFile := filepath.Join(dir, "broker.conf"), filepath.Join(dir, "tls.properties")
+	merged := filepath.Join(dir, "n0", "broker.conf")
+	const replacedKeys = "tls.server.certPath=old.pem\ntls.server.keyPath=old.key\n"
+	const keptKey = "tls.server.need.client.auth=require\n"
+	own := "tls.config.file=" + tlsFile + "\n# peregrine.clusterSecret is not set\n"
+	testutil.Must(t, os.WriteFile(present, []byte(own), 0o600))
+	testutil.Must(t, os.WriteFile(tlsFile, []byte(replacedKeys+keptKey), 0o600))
+	expectOutput(t, "a key in the TLS file", run("security merge "+present+" "+merged),
+		"failed: tls.properties sets tls.server.need.client.auth, but the merged file will not read that file")
+
+	testutil.Must(t, os.WriteFile(present, []byte(own+keptKey), 0o600))
+	testutil.Must(t, os.WriteFile(tlsFile, []byte(replacedKeys), 0o600))
+	testutil.Equal(t, "the output of the merge", run("security merge "+present+" "+merged), "")
+	text, err := os.ReadFile(merged)
+	testutil.Must(t, err)
+	testutil.Contains(t, "the merged file", string(text), keptKey, "n0/server.pem")
+	testutil.Equal(t, "the lines with an inline secret", strings.Count(string(text), "peregrine.clusterSecret="), 0)
 }
 
 func TestSecurityRenew(t *testing.T) {

@@ -1,13 +1,14 @@
 package security
 
 import (
-	"bytes"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 
 	"github.com/spf13/cobra"
 
+	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
 	"peregrine/internal/textfile"
@@ -39,9 +40,22 @@ func merge(presentPath, newPath string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", newPath, err)
 	}
+	cfg, report, err := cmdline.Load([]string{"-c", presentPath}, os.Getenv, os.ReadFile)
+	if err != nil {
+		return err
+	}
+	// The merged file reads no tls.config.file, which would override the new certificate. Without
+	// the other keys of that file, the node might stop asking for client certificates.
+	for _, key := range slices.Sorted(maps.Keys(report.Origins)) {
+		isReplaced := slices.ContainsFunc(changes, func(c config.Change) bool { return c.Key == key })
+		if origin := report.Origins[key]; origin.Name != "" && origin.Name == cfg.TLSConfigFile && !isReplaced {
+			return fmt.Errorf("%s sets %s, but the merged file will not read that file; move its lines to %s, and merge again",
+				origin.Name, key, presentPath)
+		}
+	}
 	// A broker refuses to start with a secret in this key and another in a file.
 	const inlineSecret = "peregrine.clusterSecret"
-	if bytes.Contains(present, []byte(inlineSecret)) {
+	if report.Origins[inlineSecret].Name == presentPath {
 		changes = append(changes, config.Change{Key: inlineSecret})
 	}
 	merged, err := config.EditFile(present, changes)
