@@ -11,6 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/textfile"
 	"peregrine/wire"
@@ -105,6 +106,18 @@ func parsePlain(sources []plainSource) (merged plainFile, err error) {
 	return merged, nil
 }
 
+func (f plainFile) hasWhiteList() bool {
+	return len(f.White) > 0 || slices.ContainsFunc(f.Accounts, func(a plainAccount) bool { return a.White != "" })
+}
+
+// HasWhiteList reports whether the files of ACL 1.0 let some addresses in without a password. Open
+// reports any problem with the files.
+func HasWhiteList(fsys sysio.FS, cfg *config.Config) bool {
+	sources, _ := (&Table{fs: fsys, cfg: cfg}).readPlain()
+	file, _ := parsePlain(sources)
+	return file.hasWhiteList()
+}
+
 // openPlain reads the files at startup. It adds the accounts to be migrated to users.
 func (t *Table) openPlain(users userSet) error {
 	sources, err := t.readPlain()
@@ -132,7 +145,7 @@ func (t *Table) migrate(sources []plainSource, users userSet) error {
 	if err != nil {
 		return err
 	}
-	if len(file.White) > 0 || slices.ContainsFunc(file.Accounts, func(a plainAccount) bool { return a.White != "" }) {
+	if file.hasWhiteList() {
 		t.logger.Warn("address white lists are not migrated", "file", t.cfg.AclFile, "hint", "give those clients credentials")
 	}
 	for _, a := range file.Accounts {
