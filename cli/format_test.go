@@ -2,15 +2,19 @@ package cli
 
 import (
 	"encoding/binary"
+	"fmt"
 	"hash/crc32"
 	"io/fs"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 )
 
 // stampsOf returns the length and time of each file and directory below dir.
@@ -39,10 +43,18 @@ func TestDataOfANewerReleaseIsRefusedUntouched(t *testing.T) {
 
 	state := []byte("PEREGR\x00\x03 and more")
 	state = binary.BigEndian.AppendUint64(state, uint64(crc32.Checksum(state, crc32.MakeTable(crc32.Castagnoli))))
-	const controller = " enableControllerInNamesrv=true controllerDLegerGroup=g controllerDLegerPeers=n0-127.0.0.1:1 " +
-		"controllerDLegerSelfId=n0"
+	// A broker that misses the version fails on this port. Otherwise it would run for ever.
+	occupant, err := net.Listen("tcp", "127.0.0.1:0")
+	testutil.Must(t, err)
+	defer occupant.Close()
+	busyPort := " peregrine.http=" + occupant.Addr().String()
+	controllerPort, err := sysio.ReservePort("127.0.0.1")
+	testutil.Must(t, err)
+	controller := fmt.Sprint(" bindAddress=127.0.0.1 enableControllerInNamesrv=true controllerDLegerGroup=g controllerDLegerSelfId=n0",
+		" controllerDLegerPeers=n0-127.0.0.1:", controllerPort)
 	for _, c := range []struct{ file, content, settings, want string }{
 		{"peregrine.format", "2\n", "", "has format version 2, but this release reads up to version 1: a newer release"},
+		{"peregrine.format", "\ufeff2\r\n", "", "has format version 2"},
 		{"peregrine.format", "", "", "instead of a format version"},
 		{"peregrine.state", string(state), "", "peregrine.state: the file has format version 3, but this release reads up to version 2"},
 		{"config/popState.bin", string(binary.BigEndian.AppendUint32([]byte{3}, crc32.ChecksumIEEE([]byte{3}))), "",
@@ -58,7 +70,7 @@ func TestDataOfANewerReleaseIsRefusedUntouched(t *testing.T) {
 			}
 		}
 		before := stampsOf(t, store)
-		expectCommand(t, "serve --store "+store+c.settings, exit.Store, c.want)
+		expectCommand(t, "serve --store "+store+c.settings+busyPort, exit.Store, c.want)
 		expectCommand(t, "doctor --store "+store+c.settings, exit.Failed, c.want)
 		if c.settings != "" {
 			expectCommand(t, "controller controllerStorePath="+filepath.Dir(path)+c.settings, exit.Store, c.want)

@@ -14,9 +14,13 @@ import (
 	"strings"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/textfile"
 )
 
 // The versions that this release writes. It reads these and all lower versions.
+//
+// A backup, a tier and a replica's snapshot hold a store's data without its file of the version.
+// So raise their own versions together with Store, or an earlier release would accept that data.
 const (
 	Store      = 1
 	Controller = 1
@@ -46,7 +50,7 @@ func Check(fsys sysio.FS, dir, what string, known int) error {
 	if err != nil {
 		return err
 	}
-	found, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	found, err := strconv.Atoi(strings.TrimSpace(string(textfile.Decode(text))))
 	if err != nil || found < 1 {
 		return fmt.Errorf("%s holds %.20q instead of a format version; write the version of the release that ran last into it, "+
 			"from docs/reference/format-versions.md", path, text)

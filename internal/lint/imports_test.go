@@ -34,7 +34,7 @@ var trees = map[string]tree{
 	"internal/buffer":     {},
 	"internal/catalog":    {},
 	"internal/config":     {imports: "internal/textfile"},
-	"internal/dataformat": {imports: "internal/sysio"},
+	"internal/dataformat": {imports: "internal/sysio internal/textfile"},
 	"internal/diagnosis":  {imports: "internal/plural"},
 	"internal/exit":       {},
 	"internal/linked":     {},

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"peregrine/internal/config"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/sysio"
 	"peregrine/store/tiered/objstore"
 )
@@ -204,7 +205,7 @@ func (b *bucket) history(ctx context.Context) (*history, error) {
 	case err != nil:
 		return nil, err
 	case h.owner.Version != formatVersion:
-		return nil, fmt.Errorf("the tier has format version %d; use the version of peregrine that wrote it", h.owner.Version)
+		return nil, dataformat.Unknown("the tier", h.owner.Version, formatVersion)
 	case b.cfg.BrokerName != "" && (h.owner.Cluster != b.cfg.BrokerClusterName || h.owner.Broker != b.cfg.BrokerName):
 		return nil, fmt.Errorf("the tier belongs to broker %s of cluster %s, not to %s of %s; give each broker a prefix of its own",
 			h.owner.Broker, h.owner.Cluster, b.cfg.BrokerName, b.cfg.BrokerClusterName)
