@@ -3,6 +3,7 @@
 package clients
 
 import (
+	"path/filepath"
 	"slices"
 	"testing"
 
@@ -17,10 +18,11 @@ func TestSpringBootStarter(t *testing.T) {
 	if err := interop.CreateTopic(broker.Addr(), "orders", 4); err != nil {
 		t.Fatal(err)
 	}
+	springLog := filepath.Join(t.TempDir(), "spring.log")
 	r := interop.Client{Name: "spring", Command: func(dir string, _ ...string) (string, []string) {
 		return "java", append(interop.ShortLivedJVM("512m"), "-Duser.home="+dir, "-cp", classPath, "peregrine.spring.Application",
 			"--rocketmq.name-server="+broker.NameServer(), "--rocketmq.producer.group=shop",
-			"--rocketmq.producer.send-message-timeout=20000")
+			"--rocketmq.producer.send-message-timeout=20000", "--logging.file.name="+springLog)
 	}}.Start(t, broker, interop.NewRun())
 	r.Finish()
 	events := r.Of("spring")
@@ -41,4 +43,7 @@ func TestSpringBootStarter(t *testing.T) {
 		t.Errorf("received %q, want %q", got, want)
 	}
 	r.LogOnFailure()
+	if t.Failed() {
+		t.Log(interop.LogTail(springLog)) // only this file says why the application did not start
+	}
 }
