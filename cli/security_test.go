@@ -103,6 +103,17 @@ func TestSecurityMergeDropsNoKeyOfATLSFile(t *testing.T) {
 	testutil.Equal(t, "the lines with an inline secret", strings.Count(string(text), "peregrine.clusterSecret="), 0)
 }
 
+func TestSecurityAddGrowsAMergedBrokerOnItsDefaultPorts(t *testing.T) {
+	dir := t.TempDir()
+	expectOutput(t, "init", run("security init --hosts a "+dir), "n0/broker.conf")
+	writeFiles(t, map[string]string{dir + "/broker.conf": "brokerName=broker-a\nbrokerIP1=a\n"})
+	testutil.Equal(t, "the output of the merge", run("security merge "+dir+"/broker.conf "+dir+"/n0/broker.conf"), "")
+	expectOutput(t, "add", run("security add --hosts a,b,c "+dir), "peregrine cluster grow")
+	text, err := os.ReadFile(dir + "/n1/broker.conf")
+	testutil.Must(t, err)
+	testutil.Contains(t, "the file of a new node", string(text), "namesrvAddr=a:9876;", "n0-a:9878;n1-b:9878;n2-c:9878")
+}
+
 func TestSecurityRenew(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
 	expectOutput(t, "an empty directory", run("security renew "+dir), "failed: reading the certificate authority")

@@ -159,13 +159,16 @@ func readNode(dir string, number int) (n knownNode, err error) {
 	if err != nil {
 		return n, fmt.Errorf("reading %s: %w; copy it back from its node", path, err)
 	}
-	port := func(key string) int {
-		value := n.settings[key]
+	// After "security merge", the file has only the ports that the operator has set.
+	usual, _ := parseNode("localhost", 0)
+	port := func(key string, usualPort int) int {
+		value := cmp.Or(n.settings[key], strconv.Itoa(usualPort))
 		number, _ := strconv.Atoi(value[strings.LastIndexByte(value, ':')+1:])
 		return number
 	}
-	n.node = node{id: id, host: n.settings["brokerIP1"], broker: port("listenPort"), namesrv: port("peregrine.namesrvListen"),
-		grpc: port("peregrine.grpcListen"), http: port("peregrine.http")}
+	n.node = node{id: id, host: n.settings["brokerIP1"], broker: port("listenPort", usual.broker),
+		namesrv: port("peregrine.namesrvListen", usual.namesrv), grpc: port("peregrine.grpcListen", usual.grpc),
+		http: port("peregrine.http", usual.http)}
 	if !isHost(n.host) || n.broker == 0 {
 		return n, fmt.Errorf("%s lacks brokerIP1 or listenPort; add them", path)
 	}
