@@ -52,7 +52,8 @@ func (c *cluster) newRelease(t *testing.T) *release {
 
 func (r *release) logPods() {
 	out, _ := r.try(`kubectl get pods,pvc -o wide; kubectl get events --field-selector type=Warning | tail -20
-		kubectl logs -l app.kubernetes.io/name=peregrine --prefix --tail 15`)
+		kubectl logs -l app.kubernetes.io/name=peregrine --prefix --tail 15
+		for group in grpc remoting; do kubectl exec peregrine-0 -- peregrine group why $group; done`)
 	r.t.Log(out)
 }
 
