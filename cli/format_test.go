@@ -13,7 +13,6 @@ import (
 	"testing"
 
 	"peregrine/internal/exit"
-	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
 )
 
@@ -48,10 +47,8 @@ func TestDataOfANewerReleaseIsRefusedUntouched(t *testing.T) {
 	testutil.Must(t, err)
 	defer occupant.Close()
 	busyPort := " peregrine.http=" + occupant.Addr().String()
-	controllerPort, err := sysio.ReservePort("127.0.0.1")
-	testutil.Must(t, err)
 	controller := fmt.Sprint(" bindAddress=127.0.0.1 enableControllerInNamesrv=true controllerDLegerGroup=g controllerDLegerSelfId=n0",
-		" controllerDLegerPeers=n0-127.0.0.1:", controllerPort)
+		" controllerDLegerPeers=n0-127.0.0.1:", testutil.FreePort(t))
 	for _, c := range []struct{ file, content, settings, want string }{
 		{"peregrine.format", "2\n", "", "has format version 2, but this release reads up to version 1: a newer release"},
 		{"peregrine.format", "\ufeff2\r\n", "", "has format version 2"},

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"math/bits"
 	"testing"
 
 	"peregrine/internal/config"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/tiered/objstore"
 )
 
@@ -180,4 +182,13 @@ func FuzzIndex(f *testing.F) {
 		_ = checkBlock(placed{&run{Kind: runIndex}, b}, data)
 		_, _ = decodeEntry(append(data, make([]byte, entryBytes)...), 1)
 	})
+}
+
+func TestTierOfANewerReleaseIsRefusedWithBothVersions(t *testing.T) {
+	b := &bucket{objects: objstore.NewDir(faultfs.New(), "/"), cfg: &config.Config{}}
+	first := name{stamp: stamp{Epoch: generationSize}}
+	newer := &epoch{Version: formatVersion + 1, Writer: "w", SegmentBytes: 1}
+	testutil.Must(t, b.put(t.Context(), first.in(kindEpoch), encodeDocument(newer)))
+	_, err := b.history(t.Context())
+	testutil.Contains(t, "the error", fmt.Sprint(err), "the tier has format version 2, but this release reads up to version 1")
 }
