@@ -48,6 +48,8 @@ type doctor struct {
 	security client.Security // of the broker's own connections
 	running  bool            // a broker holds the store's lock
 	findings []finding
+
+	hasWhiteList bool // checkAccounts has found addresses that need no password
 }
 
 func (d *doctor) add(check, verdict, detail, fix string) {

@@ -85,7 +85,7 @@ func (d *doctor) tenantOpenings() []opening {
 		{!c.AuthorizationEnabled && !c.AclEnable, "every user may use every topic and group", "set authorizationEnabled=true"},
 		{c.AuthenticationWhitelist != "", "these requests need no user: " + c.AuthenticationWhitelist, "remove authenticationWhitelist"},
 		{c.AuthorizationWhitelist != "", "these requests need no policy: " + c.AuthorizationWhitelist, "remove authorizationWhitelist"},
-		{c.AclEnable && acl.HasWhiteList(d.fs, c), "the addresses in the white lists of " + c.AclFile + " need no password",
+		{d.hasWhiteList, "the addresses in the white lists of " + c.AclFile + " need no password",
 			"give those clients credentials, and remove globalWhiteRemoteAddresses and whiteRemoteAddress"},
 		{c.InnerClientAuthenticationCredentials != "" && !c.ReservesInnerUser(), "clients may sign as the inner user of " +
 			"innerClientAuthenticationCredentials, which may do everything",

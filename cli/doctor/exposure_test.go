@@ -19,7 +19,11 @@ func TestWhiteListsOfPlainACLAreNamedAsOpen(t *testing.T) {
 	} {
 		file := filepath.Join(t.TempDir(), "plain_acl.yml")
 		testutil.Must(t, os.WriteFile(file, []byte(text), 0o600))
-		findings := findingsOf(t, (*doctor).checkExposure, "aclEnable=true peregrine.aclFile="+file)
+		checks := func(d *doctor) {
+			d.checkAccounts()
+			d.checkExposure()
+		}
+		findings := findingsOf(t, checks, "aclEnable=true peregrine.aclFile="+file)
 		testutil.Equal(t, "the warning for "+text, strings.Contains(findings, "white lists of "+file+" need no password"), isOpen)
 	}
 }

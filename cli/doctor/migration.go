@@ -42,7 +42,10 @@ func (d *doctor) checkStoreOfRocketMQ4() {
 
 // checkAccounts reads the files of ACL 1.0, without which the broker does not start.
 func (d *doctor) checkAccounts() {
-	if _, err := acl.Open(acl.Options{Config: d.cfg, FS: d.fs, Logger: slog.New(slog.DiscardHandler)}); err != nil {
+	accounts, err := acl.Open(acl.Options{Config: d.cfg, FS: d.fs, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
 		d.add("accounts", fail, err.Error(), "correct the file, or set rocketmqHome to the directory that has conf/plain_acl.yml")
+		return
 	}
+	d.hasWhiteList = d.cfg.AclEnable && accounts.HasWhiteList()
 }

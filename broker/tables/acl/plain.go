@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
-	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/textfile"
 	"peregrine/wire"
@@ -106,16 +106,11 @@ func parsePlain(sources []plainSource) (merged plainFile, err error) {
 	return merged, nil
 }
 
-func (f plainFile) hasWhiteList() bool {
-	return len(f.White) > 0 || slices.ContainsFunc(f.Accounts, func(a plainAccount) bool { return a.White != "" })
-}
-
-// HasWhiteList reports whether the files of ACL 1.0 let some addresses in without a password. Open
-// reports any problem with the files.
-func HasWhiteList(fsys sysio.FS, cfg *config.Config) bool {
-	sources, _ := (&Table{fs: fsys, cfg: cfg}).readPlain()
-	file, _ := parsePlain(sources)
-	return file.hasWhiteList()
+// HasWhiteList reports whether the files of ACL 1.0 let some addresses in without a password.
+func (t *Table) HasWhiteList() bool {
+	plain := t.plain.Load()
+	users := slices.Collect(maps.Values(plain.users))
+	return len(plain.white) > 0 || slices.ContainsFunc(users, func(u *User) bool { return len(u.white) > 0 })
 }
 
 // openPlain reads the files at startup. It adds the accounts to be migrated to users.
@@ -145,7 +140,7 @@ func (t *Table) migrate(sources []plainSource, users userSet) error {
 	if err != nil {
 		return err
 	}
-	if file.hasWhiteList() {
+	if len(file.White) > 0 || slices.ContainsFunc(file.Accounts, func(a plainAccount) bool { return a.White != "" }) {
 		t.logger.Warn("address white lists are not migrated", "file", t.cfg.AclFile, "hint", "give those clients credentials")
 	}
 	for _, a := range file.Accounts {
