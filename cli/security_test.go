@@ -89,13 +89,14 @@ func TestSecurityMergeDropsNoKeyOfATLSFile(t *testing.T) {
 	const replacedKeys = "tls.server.certPath=old.pem\ntls.server.keyPath=old.key\n"
 	const keptKey = "tls.server.need.client.auth=require\n"
 	own := "tls.config.file=" + tlsFile + "\n# peregrine.clusterSecret is not set\n"
-	testutil.Must(t, os.WriteFile(present, []byte(own), 0o600))
-	testutil.Must(t, os.WriteFile(tlsFile, []byte(replacedKeys+keptKey), 0o600))
+	writeFiles(t, map[string]string{present: own, tlsFile: replacedKeys + keptKey})
 	expectOutput(t, "a key in the TLS file", run("security merge "+present+" "+merged),
 		"failed: tls.properties sets tls.server.need.client.auth, but the merged file will not read that file")
 
-	testutil.Must(t, os.WriteFile(present, []byte(own+keptKey), 0o600))
-	testutil.Must(t, os.WriteFile(tlsFile, []byte(replacedKeys), 0o600))
+	writeFiles(t, map[string]string{present: own + "listenPort=none\n"})
+	expectOutput(t, "an invalid present file", run("security merge "+present+" "+merged), "failed: listenPort=none")
+
+	writeFiles(t, map[string]string{present: own + keptKey, tlsFile: replacedKeys})
 	testutil.Equal(t, "the output of the merge", run("security merge "+present+" "+merged), "")
 	text, err := os.ReadFile(merged)
 	testutil.Must(t, err)
@@ -112,6 +113,25 @@ func TestSecurityAddGrowsAMergedBrokerOnItsDefaultPorts(t *testing.T) {
 	text, err := os.ReadFile(dir + "/n1/broker.conf")
 	testutil.Must(t, err)
 	testutil.Contains(t, "the file of a new node", string(text), "namesrvAddr=a:9876;", "n0-a:9878;n1-b:9878;n2-c:9878")
+}
+
+func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
+	for own, want := range map[string]string{
+		"":                             "a:9876",
+		"namesrvAddr=127.0.0.1:9876":   "a:9876",
+		"namesrvAddr=a:9876;ns:9876":   "a:9876;ns:9876",
+		"namesrvAddr=ns:9876;ns2:9876": "ns:9876;ns2:9876",
+		"namesrvAddr=ns:9876\nperegrine.namesrvListen=9876": "a:9876;ns:9876",
+	} {
+		dir := t.TempDir()
+		expectOutput(t, "init", run("security init --hosts a "+dir), "n0/broker.conf")
+		writeFiles(t, map[string]string{dir + "/broker.conf": "brokerName=broker-a\nbrokerIP1=a\n" + own})
+		testutil.Equal(t, "the output of the merge", run("security merge "+dir+"/broker.conf "+dir+"/n0/broker.conf"), "")
+		expectOutput(t, "add", run("security add --hosts b --broker-name broker-b "+dir), "peregrine cluster add")
+		text, err := os.ReadFile(dir + "/n1/broker.conf")
+		testutil.Must(t, err)
+		testutil.Contains(t, "the new node's file with "+own, string(text), "\nnamesrvAddr="+want+"\n")
+	}
 }
 
 func TestSecurityRenew(t *testing.T) {

@@ -170,7 +170,7 @@ func readNode(dir string, number int) (n knownNode, err error) {
 		namesrv: port("peregrine.namesrvListen", usual.namesrv), grpc: port("peregrine.grpcListen", usual.grpc),
 		http: port("peregrine.http", usual.http)}
 	if !isHost(n.host) || n.broker == 0 {
-		return n, fmt.Errorf("%s lacks brokerIP1 or listenPort; add them", path)
+		return n, fmt.Errorf("%s lacks brokerIP1, or has an invalid listenPort; correct that key", path)
 	}
 	// Derive the controller's port from the name server's, for each of the two port layouts that
 	// parseNode assigns.
@@ -236,7 +236,7 @@ func (a *addition) findCluster() error {
 	}
 	var c config.Config
 	for _, n := range a.known {
-		if n.namesrv != 0 {
+		if a.runsNameServer(n) {
 			a.nameServers = append(a.nameServers, n.addr(n.namesrv))
 		}
 		c.ControllerAddr = cmp.Or(c.ControllerAddr, n.settings["controllerAddr"])
@@ -254,6 +254,14 @@ func (a *addition) findCluster() error {
 		return fmt.Errorf("three replicas need controllers; grow %s first; see docs/operate/grow.md", first.settings["brokerName"])
 	}
 	return nil
+}
+
+// runsNameServer reports whether the embedded name server of a node is on. By default it is off if
+// the node's namesrvAddr lists only separate name servers.
+func (a *addition) runsNameServer(n knownNode) bool {
+	c := config.Config{NamesrvAddr: n.settings["namesrvAddr"]}
+	usesOnlyOthers := c.NamesrvAddr != "" && slices.Equal(c.NameServers(), a.separateNameServers)
+	return n.namesrv != 0 && (n.settings["peregrine.namesrvListen"] != "" || !usesOnlyOthers)
 }
 
 // isNodeKey reports whether a key says where a node is or what role it has, and so is not copied.
