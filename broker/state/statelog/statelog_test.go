@@ -288,11 +288,13 @@ func TestRecordsThatAreLeftOutEndTheHistory(t *testing.T) {
 	}
 }
 
+// A record of another version stops the replay on purpose, so only the entries are random.
 func FuzzRecord(f *testing.F) {
-	f.Add([]byte("\x01\x01\x01a\x011\xff\x00\x00"))
-	f.Fuzz(func(t *testing.T, body []byte) {
+	const version = "\x01"
+	f.Add([]byte("\x01\x01a\x011\xff\x00\x00"))
+	f.Fuzz(func(t *testing.T, entries []byte) {
 		j := new(statelogtest.Journal)
-		_, err := j.Append(body, statelog.Periodic)
+		_, err := j.Append(append([]byte(version), entries...), statelog.Periodic)
 		testutil.Must(t, err)
 		if n := slave(t, faultfs.New(), j); n.Position() != j.End() {
 			t.Errorf("stopped at %d", n.Position())
