@@ -16,7 +16,7 @@ import (
 //
 //	its messages are acknowledged soon        nothing to do, which is the usual case
 //	the client answers a ping that followed   pop.Service.Confirm
-//	the client resets the call before that    pop.Declined
+//	the client resets the call                pop.Declined
 //	the connection ends                       pop.Unconfirmed
 //	the client runs, but shows no receipt     pop.Unconfirmed; see receipt.isLost
 //	the client makes no call for too long     pop.Unconfirmed; see Server.silenceMax
@@ -31,19 +31,30 @@ import (
 // a late receipt stays until the client acknowledges one of its messages, or until it counts as
 // lost.
 //
+// An answer in time proves only that the client's transport has read the response. The Java SDK
+// decodes it on another thread. If that thread does not run until the deadline, as on an overloaded
+// machine, the SDK drops the messages and resets the call. So a reset also counts after the answer;
+// see receipts.confirmed.
+//
 // An HTTP/2 proxy answers pings itself. What it has lost shows only in the session's Telemetry
 // stream, and so session.doubt gives back the deliveries of a whole period.
 
+// source is what a receive has asked for.
+type source struct {
+	group, topic string
+	queueID      int32 // as in the request
+}
+
 // receipt stands for a response that the client may not have read yet.
 type receipt struct {
-	group, topic string
-	count        int            // how many of receipts.handles belong to this receipt
-	number       uint32         // see frontend.Stream.Receipt
-	renewedFor   *session       // nil unless its messages are renewed
-	since        message.Millis // when it was written, or when wait was last called
-	activity     uint32         // session.activity at that time
-	deadline     time.Time      // of the call; zero without one, or once the client has used a handle
-	isLate       bool           // a ping has been answered, but only after the deadline
+	source
+	count      int            // how many of receipts.handles belong to this receipt
+	number     uint32         // see frontend.Stream.Receipt
+	renewedFor *session       // nil unless its messages are renewed
+	since      message.Millis // when it was written, or when wait was last called
+	activity   uint32         // session.activity at that time
+	deadline   time.Time      // of the call; zero without one, or once the client has used a handle
+	isLate     bool           // a ping has been answered, but only after the deadline
 }
 
 // wait starts the time in which the client must show that it has the response.
@@ -99,7 +110,19 @@ type receipts struct {
 	isStalled bool
 	closed    bool
 
+	// confirmed has the latest confirmed response from each source, in case the client still resets
+	// its call. No earlier response is needed, because a push consumer starts the next receive from
+	// a source only when it has finished the previous receive.
+	confirmed        map[source]confirmedResponse
+	confirmedHandles int // in all of those responses
+
 	dropsAcks *session // the last recipient on this connection for which mayDropAcks holds, or nil
+}
+
+// confirmedResponse is what remains of a receipt after the answer to the ping.
+type confirmedResponse struct {
+	number  uint32 // see receipt.number
+	handles []pop.Handle
 }
 
 // awaitReceipt follows a response that has been written completely. handles is borrowed.
@@ -107,7 +130,7 @@ type receipts struct {
 // hot: 0 allocs once the lists have grown.
 func (r *receiver) awaitReceipt(handles []pop.Handle, number uint32) {
 	c := r.call
-	added := receipt{group: r.pop.Group, topic: r.pop.Topic, count: len(handles), number: number, deadline: c.deadline}
+	added := receipt{source: source{r.pop.Group, r.pop.Topic, r.queueID}, count: len(handles), number: number, deadline: c.deadline}
 	if r.autoRenew {
 		added.renewedFor = c.session
 	}
@@ -234,6 +257,7 @@ func (rs *receipts) confirm() {
 		}
 		key := confirmation{r.group, r.topic, r.renewedFor.recipient}
 		confirmed[key] = append(confirmed[key], handles...)
+		rs.keepConfirmed(r, handles)
 		return true
 	})
 	if len(confirmed) == 0 {
@@ -248,6 +272,20 @@ func (rs *receipts) confirm() {
 			pops.Confirm(key.group, key.topic, handles, key.recipient)
 		}
 	})
+}
+
+// keepConfirmed adds a response to receipts.confirmed. handles is borrowed.
+func (rs *receipts) keepConfirmed(r *receipt, handles []pop.Handle) {
+	if rs.conn == nil {
+		return // a proxy passes on no reset of a finished call
+	}
+	// A connection may outlive any number of topics, and no budget counts this memory.
+	if rs.confirmed == nil || rs.confirmedHandles > unconfirmedMax {
+		rs.confirmed = map[source]confirmedResponse{}
+		rs.confirmedHandles = 0
+	}
+	rs.confirmedHandles += len(handles) - len(rs.confirmed[r.source].handles)
+	rs.confirmed[r.source] = confirmedResponse{r.number, slices.Clone(handles)}
 }
 
 // noteUse follows a request that has a handle, such as an ack. The client can know the handle only
@@ -273,6 +311,13 @@ func (rs *receipts) noteUse(group, topic string, h pop.Handle) {
 
 // cancel gives back the messages of a call that the client has reset.
 func (rs *receipts) cancel(number uint32) {
+	for from, response := range rs.confirmed {
+		if response.number == number {
+			rs.loop.GiveBackHandles(from.group, from.topic, response.handles, pop.Declined)
+			rs.confirmedHandles -= len(response.handles)
+			delete(rs.confirmed, from)
+		}
+	}
 	if !slices.ContainsFunc(rs.list, func(r receipt) bool { return r.number == number }) {
 		return
 	}

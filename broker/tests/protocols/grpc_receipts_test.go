@@ -9,6 +9,7 @@ import (
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 const framesWindow = 1 << 20
@@ -86,6 +87,28 @@ func TestGRPCLostResponseReturnsUncounted(t *testing.T) {
 		cancelled.WriteRSTStream(1, http2.ErrCodeCancel)
 		cancelled.Output.Flush()
 		same.ExpectIDs(r, "b#1")
+	})
+}
+
+// The Java SDK answers pings on one thread and decodes responses on another. If the second thread is
+// starved, the SDK resets the call at its deadline, long after the answer to the ping.
+func TestGRPCResetAfterTheConfirmationReturnsOnlyThatResponse(t *testing.T) {
+	onEachNode(t, func(t *testing.T, master, node *Broker) {
+		master.AddTopic("U", "", 1)
+		same, c := node.DialGRPC("frames"), node.DialFrames(t, framesWindow)
+		openTelemetry(c, 1)
+		take := func(id uint32, topic, body string) {
+			master.DialGRPC("producer").Send(NewMessage(topic, body))
+			openReceive(c, id, renewedReceive(topic))
+			answerPing(c)
+		}
+		take(3, "T", "held")
+		take(5, "T", "dropped")
+		take(7, "U", "held")
+		c.WriteRSTStream(5, http2.ErrCodeCancel)
+		c.Output.Flush()
+		same.ExpectIDs(renewedReceive("T"), "dropped#1")
+		testutil.Equal(t, "the messages that have returned", master.Stats().Pops.Retried, 1)
 	})
 }
 
