@@ -119,6 +119,7 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 	for own, want := range map[string]string{
 		"":                             "a:9876",
 		"namesrvAddr=127.0.0.1:9876":   "a:9876",
+		"namesrvAddr=localhost:9876":   "a:9876",
 		"namesrvAddr=a:9876;ns:9876":   "a:9876;ns:9876",
 		"namesrvAddr=ns:9876;ns2:9876": "ns:9876;ns2:9876",
 		"namesrvAddr=ns:9876\nperegrine.namesrvListen=9876": "a:9876;ns:9876",
@@ -131,6 +132,20 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 		text, err := os.ReadFile(dir + "/n1/broker.conf")
 		testutil.Must(t, err)
 		testutil.Contains(t, "the new node's file with "+own, string(text), "\nnamesrvAddr="+want+"\n")
+	}
+}
+
+func TestSecurityAddNamesWhatAMergedFileLacksForGrowth(t *testing.T) {
+	for own, want := range map[string]string{
+		"brokerIP1=a":         "lacks brokerName, brokerIP1",
+		"brokerName=broker-a": "lacks brokerName, brokerIP1",
+		"brokerName=broker-a\nbrokerIP1=a\nnamesrvAddr=ns:9876\nperegrine.namesrvListen=off": "remove peregrine.namesrvListen=off from n0",
+	} {
+		dir := t.TempDir()
+		expectOutput(t, "init", run("security init --hosts a "+dir), "n0/broker.conf")
+		writeFiles(t, map[string]string{dir + "/broker.conf": own})
+		testutil.Equal(t, "the output of the merge", run("security merge "+dir+"/broker.conf "+dir+"/n0/broker.conf"), "")
+		expectOutput(t, "add with "+own, run("security add --hosts a,b,c "+dir), "failed: "+want)
 	}
 }
 

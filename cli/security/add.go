@@ -169,8 +169,8 @@ func readNode(dir string, number int) (n knownNode, err error) {
 	n.node = node{id: id, host: n.settings["brokerIP1"], broker: port("listenPort", usual.broker),
 		namesrv: port("peregrine.namesrvListen", usual.namesrv), grpc: port("peregrine.grpcListen", usual.grpc),
 		http: port("peregrine.http", usual.http)}
-	if !isHost(n.host) || n.broker == 0 {
-		return n, fmt.Errorf("%s lacks brokerIP1, or has an invalid listenPort; correct that key", path)
+	if !isHost(n.host) || n.broker == 0 || n.settings["brokerName"] == "" {
+		return n, fmt.Errorf("%s lacks brokerName, brokerIP1 or a valid listenPort; add the values that the running broker has", path)
 	}
 	// Derive the controller's port from the name server's, for each of the two port layouts that
 	// parseNode assigns.
@@ -215,7 +215,7 @@ func (a *addition) findSeparateNameServers() {
 	first := a.known[0]
 	own := first.node
 	_, own.host = own.listensOn()
-	onNodes := []string{own.addr(own.namesrv)}
+	onNodes := []string{own.addr(own.namesrv), fmt.Sprint("localhost:", own.namesrv)}
 	for _, n := range a.known {
 		onNodes = append(onNodes, n.addr(n.namesrv))
 	}
@@ -232,6 +232,9 @@ func (a *addition) findSeparateNameServers() {
 func (a *addition) findCluster() error {
 	first := a.known[0]
 	if first.settings["brokerName"] == a.brokerName {
+		if a.grows() && first.namesrv == 0 {
+			return fmt.Errorf("each of the three nodes runs a name server; remove peregrine.namesrvListen=off from %s/broker.conf", first.id)
+		}
 		return nil
 	}
 	var c config.Config
