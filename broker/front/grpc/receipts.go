@@ -39,22 +39,16 @@ import (
 // An HTTP/2 proxy answers pings itself. What it has lost shows only in the session's Telemetry
 // stream, and so session.doubt gives back the deliveries of a whole period.
 
-// source is what a receive has asked for.
-type source struct {
-	group, topic string
-	queueID      int32 // as in the request
-}
-
 // receipt stands for a response that the client may not have read yet.
 type receipt struct {
-	source
-	count      int            // how many of receipts.handles belong to this receipt
-	number     uint32         // see frontend.Stream.Receipt
-	renewedFor *session       // nil unless its messages are renewed
-	since      message.Millis // when it was written, or when wait was last called
-	activity   uint32         // session.activity at that time
-	deadline   time.Time      // of the call; zero without one, or once the client has used a handle
-	isLate     bool           // a ping has been answered, but only after the deadline
+	group, topic string
+	count        int            // how many of receipts.handles belong to this receipt
+	number       uint32         // see frontend.Stream.Receipt
+	renewedFor   *session       // nil unless its messages are renewed
+	since        message.Millis // when it was written, or when wait was last called
+	activity     uint32         // session.activity at that time
+	deadline     time.Time      // of the call; zero without one, or once the client has used a handle
+	isLate       bool           // a ping has been answered, but only after the deadline
 }
 
 // wait starts the time in which the client must show that it has the response.
@@ -110,18 +104,16 @@ type receipts struct {
 	isStalled bool
 	closed    bool
 
-	// confirmed has the latest confirmed response from each source, in case the client still resets
-	// its call. No earlier response is needed, because a push consumer starts the next receive from
-	// a source only when it has finished the previous receive.
-	confirmed        map[source]confirmedResponse
-	confirmedHandles int // in all of those responses
+	// confirmed has the confirmed responses whose calls the client may still reset, by their numbers.
+	confirmed     map[uint32]confirmedResponse
+	confirmedRoom int // how many handles may be added before pruneConfirmed runs again
 
 	dropsAcks *session // the last recipient on this connection for which mayDropAcks holds, or nil
 }
 
 // confirmedResponse is what remains of a receipt after the answer to the ping.
 type confirmedResponse struct {
-	number  uint32 // see receipt.number
+	receipt
 	handles []pop.Handle
 }
 
@@ -130,7 +122,7 @@ type confirmedResponse struct {
 // hot: 0 allocs once the lists have grown.
 func (r *receiver) awaitReceipt(handles []pop.Handle, number uint32) {
 	c := r.call
-	added := receipt{source: source{r.pop.Group, r.pop.Topic, r.queueID}, count: len(handles), number: number, deadline: c.deadline}
+	added := receipt{group: r.pop.Group, topic: r.pop.Topic, count: len(handles), number: number, deadline: c.deadline}
 	if r.autoRenew {
 		added.renewedFor = c.session
 	}
@@ -279,13 +271,28 @@ func (rs *receipts) keepConfirmed(r *receipt, handles []pop.Handle) {
 	if rs.conn == nil {
 		return // a proxy passes on no reset of a finished call
 	}
-	// A connection may outlive any number of topics, and no budget counts this memory.
-	if rs.confirmed == nil || rs.confirmedHandles > unconfirmedMax {
-		rs.confirmed = map[source]confirmedResponse{}
-		rs.confirmedHandles = 0
+	rs.confirmedRoom -= len(handles)
+	if rs.confirmedRoom < 0 {
+		rs.pruneConfirmed()
 	}
-	rs.confirmedHandles += len(handles) - len(rs.confirmed[r.source].handles)
-	rs.confirmed[r.source] = confirmedResponse{r.number, slices.Clone(handles)}
+	rs.confirmed[r.number] = confirmedResponse{*r, slices.Clone(handles)}
+}
+
+// pruneConfirmed forgets the responses that are settled, or whose deadline has long passed. It runs
+// again when the rest has doubled, which keeps the work linear. No budget counts this memory, so it
+// keeps about unconfirmedMax handles at most. By default, the Java SDK holds only 1,024 messages.
+func (rs *receipts) pruneConfirmed() {
+	kept := map[uint32]confirmedResponse{}
+	count := 0
+	for number, r := range rs.confirmed {
+		mayBeReset := time.Since(r.deadline) < receiptTimeout.Duration()
+		if mayBeReset && count < unconfirmedMax && !rs.server.Pop.IsSettled(r.group, r.topic, r.handles) {
+			kept[number] = r
+			count += len(r.handles)
+		}
+	}
+	rs.confirmed = kept
+	rs.confirmedRoom = count
 }
 
 // noteUse follows a request that has a handle, such as an ack. The client can know the handle only
@@ -311,12 +318,9 @@ func (rs *receipts) noteUse(group, topic string, h pop.Handle) {
 
 // cancel gives back the messages of a call that the client has reset.
 func (rs *receipts) cancel(number uint32) {
-	for from, response := range rs.confirmed {
-		if response.number == number {
-			rs.loop.GiveBackHandles(from.group, from.topic, response.handles, pop.Declined)
-			rs.confirmedHandles -= len(response.handles)
-			delete(rs.confirmed, from)
-		}
+	if r, ok := rs.confirmed[number]; ok {
+		delete(rs.confirmed, number)
+		rs.giveBack(&r.receipt, r.handles, pop.Declined)
 	}
 	if !slices.ContainsFunc(rs.list, func(r receipt) bool { return r.number == number }) {
 		return

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"slices"
 	"testing"
 	"time"
 
@@ -195,6 +196,33 @@ func TestGRPCResponseThatABusyClientHasDroppedReturns(t *testing.T) {
 		c.finish()
 		c.run(40 * time.Second)
 		testutil.Equal(t, "the next delivery", IDs(c.receive()), "a#1")
+	})
+}
+
+// More messages pass through the connection than the broker remembers for it.
+func TestGRPCResetAfterMuchOtherTrafficReturnsItsResponse(t *testing.T) {
+	withBusyConsumer(t, []string{"dropped"}, func(t *testing.T, c *busyConsumer) {
+		c.receive()
+		dropped := c.lastID
+		answerPing(c.FrameClient)
+		producer := c.broker.DialGRPC("producer")
+		batch := slices.Repeat([]*pb.Message{NewMessage("T", "other")}, 32)
+		const batches = 270
+		for range batches {
+			producer.Send(batch...)
+		}
+		for left := batches * len(batch); left > 0; {
+			got := c.receive()
+			left -= len(got)
+			answerPing(c.FrameClient)
+			Expect(producer, pb.Code_OK, producer.AckMessage, AckOf("G", got...))
+			c.WriteWindowUpdate(0, 1<<16)
+		}
+		c.WriteRSTStream(dropped, http2.ErrCodeCancel)
+		c.Output.Flush()
+		time.Sleep(time.Second)
+		c.expectRetries(1)
+		testutil.Equal(t, "the next delivery", IDs(c.receive()), "dropped#1")
 	})
 }
 

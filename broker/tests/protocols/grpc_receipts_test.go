@@ -99,7 +99,7 @@ func TestGRPCResetAfterTheConfirmationReturnsOnlyThatResponse(t *testing.T) {
 		openTelemetry(c, 1)
 		take := func(id uint32, topic, body string) {
 			master.DialGRPC("producer").Send(NewMessage(topic, body))
-			openReceive(c, id, renewedReceive(topic))
+			openReceive(c, id, renewedReceive(topic), "grpc-timeout", "33S")
 			answerPing(c)
 		}
 		take(3, "T", "held")
