@@ -326,7 +326,7 @@ func (a *app) pop(queue int, attemptID string) (batch []*attempt, r reply) {
 	records, handles, r := request(queue, attemptID)
 	a.endPop(inFlight, r)
 	if r.ok() || r.code == wire.ResponsePollingTimeout {
-		a.checkPoll(r, g.readyToPop(queue))
+		a.checkPoll(r, a.readyToPop(queue))
 	}
 	if !a.runs() {
 		return nil, r

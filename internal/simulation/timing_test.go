@@ -72,8 +72,7 @@ func (a *app) tolerance(m *liveMessage, ready time.Time) time.Duration {
 		tolerance += lightPause
 	}
 	if needsAlarm(m, ready) {
-		// A goroutine that is held up between reading the clock and setting its alarm is that late.
-		tolerance += clockTick + a.latency.longest("stall")
+		tolerance += a.alarmDelay()
 	}
 	// The record of such a timer would look like one of Apache RocketMQ, so it gets the next time.
 	if m.kind == "timer" && m.due%100 == 1 {
@@ -81,6 +80,10 @@ func (a *app) tolerance(m *liveMessage, ready time.Time) time.Duration {
 	}
 	return tolerance
 }
+
+// alarmDelay returns how late an alarm may ring. A goroutine can be held up between reading the
+// clock and setting its alarm.
+func (a *app) alarmDelay() time.Duration { return clockTick + a.latency.longest("stall") }
 
 // readyToPull returns since when a pull from an offset of a queue has had m to return.
 func readyToPull(queue int, from int64) func(*liveMessage) time.Time {
@@ -94,9 +97,10 @@ func readyToPull(queue int, from int64) func(*liveMessage) time.Time {
 }
 
 // readyToPop is the same for a pop of one queue, or of all if that is negative.
-func (g *liveGroup) readyToPop(queue int) func(*liveMessage) time.Time {
-	// Without this table, each poll would take time in the square of the backlog.
-	unblocked := map[topicQueue]time.Time{}
+func (a *app) readyToPop(queue int) func(*liveMessage) time.Time {
+	g := a.group
+	// Without these tables, each poll would take time in the square of the backlog.
+	unblocked, expired := map[topicQueue]time.Time{}, map[topicQueue]time.Time{}
 	return func(m *liveMessage) time.Time {
 		if queue >= 0 && m.queue != queue || !g.isOwed(m) {
 			return time.Time{}
@@ -107,9 +111,12 @@ func (g *liveGroup) readyToPop(queue int) func(*liveMessage) time.Time {
 		}
 		order := topicQueue{m.lite, m.queue}
 		if _, known := unblocked[order]; !known {
-			unblocked[order] = g.unblockedAt(m)
+			unblocked[order], expired[order] = g.unblockedAt(m)
 		}
-		if unblocked[order].IsZero() {
+		// A message that is sent just after the expiry of a delivery waits for the same alarm. The
+		// expired message shows whether that alarm is late.
+		awaitsAlarm := !m.release.Before(expired[order]) && m.release.Before(expired[order].Add(a.alarmDelay()))
+		if unblocked[order].IsZero() || awaitsAlarm {
 			return time.Time{}
 		}
 		return latest(ready, unblocked[order])
@@ -164,9 +171,9 @@ func (g *liveGroup) afterDoubt(ready time.Time) time.Time {
 }
 
 // unblockedAt returns since when no other delivery has kept an ordered group from getting m, or the
-// zero time while one does.
-func (g *liveGroup) unblockedAt(m *liveMessage) time.Time {
-	ready := always
+// zero time while one does. expired is the latest end of such a delivery without an ack.
+func (g *liveGroup) unblockedAt(m *liveMessage) (ready, expired time.Time) {
+	ready = always
 	for _, other := range g.topic.messages {
 		if !g.sharesOrder(other, m) && !other.topic.resized {
 			continue
@@ -175,9 +182,11 @@ func (g *liveGroup) unblockedAt(m *liveMessage) time.Time {
 			ended := g.returnOf(d)
 			if !d.ack.ended.IsZero() && !d.mayRepeat {
 				ended = d.ack.ended
+			} else {
+				expired = latest(expired, ended)
 			}
 			if ended.IsZero() {
-				return ended
+				return ended, expired
 			}
 			ready = latest(ready, ended)
 		}
@@ -186,5 +195,5 @@ func (g *liveGroup) unblockedAt(m *liveMessage) time.Time {
 	if !g.doubtAt.IsZero() || len(g.faults) > 0 {
 		ready = latest(ready, g.afterDoubt(always))
 	}
-	return ready
+	return ready, expired
 }
