@@ -233,7 +233,7 @@ func (a *addition) findCluster() error {
 	first := a.known[0]
 	if first.settings["brokerName"] == a.brokerName {
 		if a.grows() && first.namesrv == 0 {
-			return fmt.Errorf("each of the three nodes runs a name server; remove peregrine.namesrvListen=off from %s/broker.conf", first.id)
+			return fmt.Errorf("each node needs its name server; remove peregrine.namesrvListen=off from %s/broker.conf", first.id)
 		}
 		return nil
 	}

@@ -104,7 +104,7 @@ type receipts struct {
 	isStalled bool
 	closed    bool
 
-	// confirmed has the confirmed responses whose calls the client may still reset, by their numbers.
+	// confirmed has the confirmed responses whose calls may still be reset, by their numbers.
 	confirmed     map[uint32]confirmedResponse
 	confirmedRoom int // how many handles may be added before pruneConfirmed runs again
 

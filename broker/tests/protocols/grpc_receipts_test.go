@@ -90,8 +90,8 @@ func TestGRPCLostResponseReturnsUncounted(t *testing.T) {
 	})
 }
 
-// The Java SDK answers pings on one thread and decodes responses on another. If the second thread is
-// starved, the SDK resets the call at its deadline, long after the answer to the ping.
+// The Java SDK answers pings on one thread and decodes responses on another. If the second thread
+// is starved, the SDK resets the call at its deadline, long after the answer to the ping.
 func TestGRPCResetAfterTheConfirmationReturnsOnlyThatResponse(t *testing.T) {
 	onEachNode(t, func(t *testing.T, master, node *Broker) {
 		master.AddTopic("U", "", 1)
