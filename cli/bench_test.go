@@ -58,25 +58,43 @@ func TestBenchDeletesOnlyWhatItCreated(t *testing.T) {
 // Of the amounts 0 to 99, each of these filters selects 2.
 func TestBenchConsumersGetWhatTheirFilterSelects(t *testing.T) {
 	s := startServer(t, "enablePropertyFilter=true")
+	runToEnd := func(t *testing.T, mode, protocol, filter, topic string) *bench.Report {
+		o, _ := bench.OptionsOf(mode)
+		o.Addr, o.Protocol, o.Filter, o.Tags, o.Topic = s.addr, protocol, filter, "T##", topic
+		o.Group, o.Topics, o.Queues, o.Groups, o.Warmup, o.Rate = topic, 2, 2, 2, 0, 0
+		o.Connections, o.Backlog = min(o.Connections, 1), min(o.Backlog, 400)
+		o.MessageLimit, o.Progress = 400, &bench.Progress{}
+		ctx, stop := context.WithCancel(t.Context())
+		go func() {
+			for !o.Progress.IsComplete.Load() && ctx.Err() == nil {
+				time.Sleep(time.Millisecond)
+			}
+			stop()
+		}()
+		report, err := bench.Run(ctx, o, io.Discard)
+		testutil.Must(t, err)
+		return report
+	}
+	t.Run("a backlog that bench fills", func(t *testing.T) {
+		t.Parallel()
+		g := runToEnd(t, "catchup", "pull", "amount<50", bench.DefaultTopic+"filled").Consume.Groups[0]
+		if g.Received == 0 || g.Received >= 400 || g.Lost > 0 {
+			t.Errorf("a filter for half of 400 messages gives %+v", g)
+		}
+	})
 	for _, protocol := range []string{"pull", "pop", "grpc"} {
 		for kind, filter := range map[string]string{"tag": "T07||T08", "sql": "amount<2"} {
 			for _, mode := range []string{"e2e", "catchup"} {
 				t.Run(protocol+"/"+kind+"/"+mode, func(t *testing.T) {
 					t.Parallel()
-					o, _ := bench.OptionsOf(mode)
-					o.Addr, o.Protocol, o.Filter, o.Tags, o.Topic = s.addr, protocol, filter, "T##", bench.DefaultTopic+protocol+kind+mode
-					o.Group, o.Topics, o.Queues, o.Groups, o.Warmup, o.Rate = o.Topic, 2, 2, 2, 0, 0
-					o.Connections, o.Backlog = min(o.Connections, 1), min(o.Backlog, 400)
-					o.MessageLimit, o.Progress = 400, &bench.Progress{}
-					ctx, stop := context.WithCancel(t.Context())
-					go func() {
-						for !o.Progress.IsComplete.Load() && ctx.Err() == nil {
-							time.Sleep(time.Millisecond)
-						}
-						stop()
-					}()
-					report, err := bench.Run(ctx, o, io.Discard)
-					s.check(err)
+					topic := bench.DefaultTopic + protocol + kind + mode
+					if mode == "catchup" {
+						// On a slow machine, bench would fill the backlog in several runs. Each run
+						// begins the amounts again, so the number of matches would vary.
+						runToEnd(t, "e2e", "pull", filter, topic)
+					}
+					report := runToEnd(t, mode, protocol, filter, topic)
+					testutil.Equal(t, "the groups", len(report.Consume.Groups), 2)
 					for _, g := range report.Consume.Groups {
 						testutil.Equal(t, "the group's result", g, bench.GroupResult{Name: g.Name, Received: 8})
 					}
