@@ -545,11 +545,11 @@ func TestBackupNoticesCorruptRecords(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
 	sendLarge(b, "a", 4)
+	b.Settle() // the broker must not write or read the byte while it changes
 	flipByte(t, b.Disk, "/data/commitlog/"+FirstFile, 30_000)
 	_, _, err := trySave(t, target, sourceOf(t, "master", b))
 	expectError(t, err, "does not match its CRC")
 	expectError(t, tryRestore(t, target, b), "no complete backup")
-	flipByte(t, b.Disk, "/data/commitlog/"+FirstFile, 30_000)
 }
 
 func flipByte(t *testing.T, disk sysio.FS, path string, at int64) {
