@@ -62,7 +62,10 @@ func report(w io.Writer, events io.Reader) error {
 			output[e.Package] = append(output[e.Package], e)
 		case ended && e.Test != "":
 			finished[[2]string{e.Package, e.Test}] = true
-			if e.Action == "fail" { // its package may run for another half hour
+			// Go files a race report under the test that has last printed, which may pass.
+			hasRaceReport := func(line event) bool { return line.Test == e.Test && line.Output == "WARNING: DATA RACE\n" }
+			// Print at once, since the package may run for another half hour.
+			if e.Action == "fail" || slices.ContainsFunc(output[e.Package], hasRaceReport) {
 				printOutput(w, output[e.Package], e.Test)
 			}
 			if !strings.Contains(e.Test, "/") {
