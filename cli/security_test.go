@@ -104,11 +104,19 @@ func TestSecurityMergeDropsNoKeyOfATLSFile(t *testing.T) {
 	testutil.Equal(t, "the lines with an inline secret", strings.Count(string(text), "peregrine.clusterSecret="), 0)
 }
 
-func TestSecurityAddGrowsAMergedBrokerOnItsDefaultPorts(t *testing.T) {
-	dir := t.TempDir()
+// initAndMerge returns a directory of "security init" for the host a, whose node has taken over the
+// given broker.conf.
+func initAndMerge(t *testing.T, conf string) (dir string) {
+	t.Helper()
+	dir = t.TempDir()
 	expectOutput(t, "init", run("security init --hosts a "+dir), "n0/broker.conf")
-	writeFiles(t, map[string]string{dir + "/broker.conf": "brokerName=broker-a\nbrokerIP1=a\n"})
+	writeFiles(t, map[string]string{dir + "/broker.conf": conf})
 	testutil.Equal(t, "the output of the merge", run("security merge "+dir+"/broker.conf "+dir+"/n0/broker.conf"), "")
+	return dir
+}
+
+func TestSecurityAddGrowsAMergedBrokerOnItsDefaultPorts(t *testing.T) {
+	dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n")
 	expectOutput(t, "add", run("security add --hosts a,b,c "+dir), "peregrine cluster grow")
 	text, err := os.ReadFile(dir + "/n1/broker.conf")
 	testutil.Must(t, err)
@@ -120,14 +128,13 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 		"":                             "a:9876",
 		"namesrvAddr=127.0.0.1:9876":   "a:9876",
 		"namesrvAddr=localhost:9876":   "a:9876",
+		"namesrvAddr=[::1]:9876":       "a:9876",
+		"namesrvAddr=127.0.1.1:9876":   "a:9876",
 		"namesrvAddr=a:9876;ns:9876":   "a:9876;ns:9876",
 		"namesrvAddr=ns:9876;ns2:9876": "ns:9876;ns2:9876",
 		"namesrvAddr=ns:9876\nperegrine.namesrvListen=9876": "a:9876;ns:9876",
 	} {
-		dir := t.TempDir()
-		expectOutput(t, "init", run("security init --hosts a "+dir), "n0/broker.conf")
-		writeFiles(t, map[string]string{dir + "/broker.conf": "brokerName=broker-a\nbrokerIP1=a\n" + own})
-		testutil.Equal(t, "the output of the merge", run("security merge "+dir+"/broker.conf "+dir+"/n0/broker.conf"), "")
+		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n"+own)
 		expectOutput(t, "add", run("security add --hosts b --broker-name broker-b "+dir), "peregrine cluster add")
 		text, err := os.ReadFile(dir + "/n1/broker.conf")
 		testutil.Must(t, err)
@@ -141,10 +148,7 @@ func TestSecurityAddNamesWhatAMergedFileLacksForGrowth(t *testing.T) {
 		"brokerName=broker-a": "lacks brokerName, brokerIP1",
 		"brokerName=broker-a\nbrokerIP1=a\nnamesrvAddr=ns:9876\nperegrine.namesrvListen=off": "remove peregrine.namesrvListen=off from n0",
 	} {
-		dir := t.TempDir()
-		expectOutput(t, "init", run("security init --hosts a "+dir), "n0/broker.conf")
-		writeFiles(t, map[string]string{dir + "/broker.conf": own})
-		testutil.Equal(t, "the output of the merge", run("security merge "+dir+"/broker.conf "+dir+"/n0/broker.conf"), "")
+		dir := initAndMerge(t, own)
 		expectOutput(t, "add with "+own, run("security add --hosts a,b,c "+dir), "failed: "+want)
 	}
 }

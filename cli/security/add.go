@@ -213,18 +213,18 @@ func (a *addition) place(hosts []string) error {
 // findSeparateNameServers keeps the new nodes visible to the clients that ask only those.
 func (a *addition) findSeparateNameServers() {
 	first := a.known[0]
-	own := first.node
-	_, own.host = own.listensOn()
-	onNodes := []string{own.addr(own.namesrv), fmt.Sprint("localhost:", own.namesrv)}
+	bind, _ := first.listensOn()
+	c := config.Config{NamesrvAddr: first.settings["namesrvAddr"], BindAddress: bind, NamesrvListen: strconv.Itoa(first.namesrv)}
+	var onNodes []string
 	for _, n := range a.known {
 		onNodes = append(onNodes, n.addr(n.namesrv))
 	}
 	for _, n := range a.nodes {
 		onNodes = append(onNodes, n.addr(n.namesrv))
 	}
-	c := config.Config{}
-	c.NamesrvAddr = first.settings["namesrvAddr"]
-	a.separateNameServers = slices.DeleteFunc(c.NameServers(), func(addr string) bool { return slices.Contains(onNodes, addr) })
+	a.separateNameServers = slices.DeleteFunc(c.NameServers(), func(addr string) bool {
+		return c.IsEmbeddedNamesrv(addr) || slices.Contains(onNodes, addr)
+	})
 }
 
 // findCluster sets the name servers and controllers that the name joins, unless its own nodes are
