@@ -229,7 +229,7 @@ type confirmation struct {
 
 // confirm ends the receipts that have preceded the ping.
 func (rs *receipts) confirm() {
-	confirmed := map[confirmation][]pop.Handle{}
+	batches := map[confirmation][]pop.Handle{}
 	pinged := rs.pinged
 	rs.pinging = false
 	rs.isStalled = false
@@ -248,11 +248,11 @@ func (rs *receipts) confirm() {
 			return false
 		}
 		key := confirmation{r.group, r.topic, r.renewedFor.recipient}
-		confirmed[key] = append(confirmed[key], handles...)
+		batches[key] = append(batches[key], handles...)
 		rs.keepConfirmed(r, handles)
 		return true
 	})
-	if len(confirmed) == 0 {
+	if len(batches) == 0 {
 		return
 	}
 	// Confirm takes the subscription's lock, so it must not run on the loop. These goroutines
@@ -260,7 +260,7 @@ func (rs *receipts) confirm() {
 	// of deliveries bounds the existing ones.
 	pops := rs.server.Pop
 	rs.server.Front.Go(func() {
-		for key, handles := range confirmed {
+		for key, handles := range batches {
 			pops.Confirm(key.group, key.topic, handles, key.recipient)
 		}
 	})
@@ -280,7 +280,8 @@ func (rs *receipts) keepConfirmed(r *receipt, handles []pop.Handle) {
 
 // pruneConfirmed forgets the responses that are settled, or whose deadline has long passed. It runs
 // again when the rest has doubled, which keeps the work linear. No budget counts this memory, so it
-// keeps about unconfirmedMax handles at most. By default, the Java SDK holds only 1,024 messages.
+// keeps about unconfirmedMax handles, and twice as many can gather until the next run. By default,
+// the Java SDK holds only 1,024 messages.
 func (rs *receipts) pruneConfirmed() {
 	kept := map[uint32]confirmedResponse{}
 	count := 0
