@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store"
 )
 
 var (
@@ -23,19 +24,33 @@ type diskWatch struct {
 	reported bool
 }
 
-// faulty takes a sample. A problem counts once it has lasted for diskFaultMin, because one that
-// clears by itself is cheaper than a failover.
-func (d *diskWatch) faulty(now time.Time) bool {
+// fault takes a sample, and returns the problem that the controller must know of, or nil. A problem
+// counts once it has lasted for diskFaultMin, because a problem that clears by itself is cheaper
+// than a failover. A problem that the broker has started with counts at once. Otherwise a replica
+// that restarts in a full cluster would look healthy, and take the master's role for nothing.
+func (d *diskWatch) fault(now time.Time) error {
 	err := d.problem(now)
-	if err == nil || d.worked.IsZero() {
+	if err == nil {
 		d.worked = now
 	}
-	faulty := now.Sub(d.worked) >= diskFaultMin
-	if faulty && !d.reported {
+	if now.Sub(d.worked) < diskFaultMin {
+		d.reported = false
+		return nil
+	}
+	if !d.reported {
 		d.b.logger.Warn("telling the controller that the disk is full or hangs", "err", err)
 	}
-	d.reported = faulty
-	return faulty
+	d.reported = true
+	return err
+}
+
+// preventsClose reports whether closing the store would fail or hang with a fault of the disk. A
+// disk that has only crossed diskSpaceWarningLevelRatio still has room for the last writes.
+func preventsClose(fault error) bool {
+	if full, ok := errors.AsType[*store.DiskFullError](fault); ok {
+		return full.Cause != nil || full.UsedPct >= 100
+	}
+	return fault != nil
 }
 
 func (d *diskWatch) problem(now time.Time) error {

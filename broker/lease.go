@@ -38,9 +38,9 @@ type lease struct {
 	wake    loop.Signal // for keepLease
 	changed loop.Signal // tells obey that the lease has ended or come back
 
-	end        atomic.Pointer[time.Time] // nil unless the broker has been elected
-	handedOver atomic.Int32              // the epoch of a handover that is complete, or 0
-	diskFault  atomic.Bool               // as last reported to the controller
+	end         atomic.Pointer[time.Time] // nil unless the broker has been elected
+	handedOver  atomic.Int32              // the epoch of a handover that is complete, or 0
+	cannotClose atomic.Bool               // see preventsClose
 
 	// electedAddr is the address under which the controller has elected this broker, or nil.
 	electedAddr atomic.Pointer[string]
@@ -87,8 +87,9 @@ func (r *role) keepLease(ctx context.Context) {
 			}
 		}
 		r.checkUsersAreCurrent()
-		condition := replicas.Condition{DiskFault: disk.faulty(time.Now()), CutOff: r.isCutOff()}
-		r.lease.diskFault.Store(condition.DiskFault)
+		fault := disk.fault(time.Now())
+		r.lease.cannotClose.Store(preventsClose(fault))
+		condition := replicas.Condition{DiskFault: fault != nil, CutOff: r.isCutOff()}
 		if handover != nil {
 			condition.HandedOverEpoch = r.lease.handedOver.Load()
 		}

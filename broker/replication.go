@@ -309,7 +309,7 @@ func (r *role) demote(ctx context.Context, a replicas.Assignment) {
 	r.b.engine.Gate().Fence(store.ErrRole)
 	// If the disk is faulty, leave the routes now. The next step needs the append lock, which an
 	// append to a hanging disk may hold for a long time.
-	if r.lease.diskFault.Load() {
+	if r.lease.cannotClose.Load() {
 		r.b.logger.Warn("waiting for the disk before following the new master", "hint", "free or repair it")
 		r.Withdraw()
 	}
@@ -319,8 +319,9 @@ func (r *role) demote(ctx context.Context, a replicas.Assignment) {
 	r.master.Stop(time.Time{})
 	r.b.logger.Warn("no longer the master", "master", a.MasterAddr, "epoch", a.MasterEpoch)
 	// Wait for the disk before the store is reopened. If the store could not be closed, the process
-	// would end, and with it the controller and the name server that it contains.
-	for r.lease.diskFault.Load() {
+	// would end, and with it the controller and the name server that it contains. Do not wait for a
+	// disk that still has room: only as a slave does this broker learn which log it may delete.
+	for r.lease.cannotClose.Load() {
 		if !loop.Sleep(ctx, leaseCheckMax) {
 			return
 		}

@@ -137,6 +137,7 @@ func TestFullClusterStaysReadyForConsumers(t *testing.T) {
 	for _, r := range g.Replicas {
 		r.Stop()
 		r.Start()
+		time.Sleep(2 * time.Second) // until each replica has told the controller of its full disk
 		for _, r := range g.Replicas {
 			awaitOnlyFull(r)
 		}
