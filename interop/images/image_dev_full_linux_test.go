@@ -12,25 +12,26 @@ import (
 )
 
 // testDevContainer reaches one development broker from the host, a neighbour and its own container.
+// The published ports are below 32768, from where the kernel gives ports to outgoing connections.
 func testDevContainer(h containerHost) {
-	h.sh("podman run -d --name mq -p 32768:9876 -p 10911:10911 -p 32769:8081 -p 32770:10920 peregrine serve --dev")
+	h.sh("podman run -d --name mq -p 22768:9876 -p 10911:10911 -p 22769:8081 -p 22770:10920 peregrine serve --dev")
 	h.await(allLogs, "ready: ", "gRPC on 127.0.0.1:8081")
 	own := h.sh("podman inspect --format '{{.NetworkSettings.IPAddress}}' mq")
-	const host = "./peregrine -n 127.0.0.1:32768"
-	const route = "./peregrine mqadmin topicRoute -t Orders -n 127.0.0.1:32768"
+	const host = "./peregrine -n 127.0.0.1:22768"
+	const route = "./peregrine mqadmin topicRoute -t Orders -n 127.0.0.1:22768"
 	neighbour := "podman run --rm peregrine peregrine -n " + own + ":9876"
 	h.sh(host + " produce Orders by-host")
 	h.await(route, "127.0.0.1:10911")
-	h.check(interop.Retry(30*time.Second, func() error { return h.sendGRPC(32769, "by-grpc") }))
-	h.await("curl -sf 'http://localhost:32770/api/messages?topic=Orders'", "by-host")
+	h.check(interop.Retry(30*time.Second, func() error { return h.sendGRPC(22769, "by-grpc") }))
+	h.await("curl -sf 'http://localhost:22770/api/messages?topic=Orders'", "by-host")
 
 	// Only those who come through a published port get the address that the broker is told.
-	h.sh("podman exec mq peregrine config set --yes peregrine.advertise=elsewhere:32771")
-	h.await(route, "elsewhere:32771")
-	h.await("./peregrine mqadmin clusterList -n 127.0.0.1:32768", "elsewhere:32771")
+	h.sh("podman exec mq peregrine config set --yes peregrine.advertise=elsewhere:22771")
+	h.await(route, "elsewhere:22771")
+	h.await("./peregrine mqadmin clusterList -n 127.0.0.1:22768", "elsewhere:22771")
 	h.sh(neighbour + " produce Orders by-neighbour")
 	h.await("podman exec mq peregrine consume Orders --raw", "by-host", "by-grpc", "by-neighbour")
-	h.await("curl -sf 'http://localhost:32770/api/messages?topic=Orders'", "by-neighbour")
+	h.await("curl -sf 'http://localhost:22770/api/messages?topic=Orders'", "by-neighbour")
 	h.await("podman exec mq curl -sf 'http://localhost:10920/api/messages?topic=Orders'", "by-neighbour")
 }
 
