@@ -46,9 +46,9 @@ func (d *diskWatch) fault(now time.Time) error {
 
 // preventsClose reports whether closing the store would fail or hang with a fault of the disk. A
 // disk that has only crossed diskSpaceWarningLevelRatio still has room for the last writes.
-func preventsClose(fault error) bool {
+func (d *diskWatch) preventsClose(fault error) bool {
 	if full, ok := errors.AsType[*store.DiskFullError](fault); ok {
-		return full.Cause != nil || full.UsedPct >= 100
+		return full.Cause != nil || full.UsedPct >= 100 || d.b.store.CommitLog().HasFailedWrites()
 	}
 	return fault != nil
 }

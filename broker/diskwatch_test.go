@@ -1,6 +1,7 @@
 package broker_test
 
 import (
+	"syscall"
 	"testing"
 	"time"
 
@@ -25,7 +26,16 @@ func TestReplicaThatStartsOnAFullDiskNeverLooksHealthy(t *testing.T) {
 
 func TestFormerMasterWaitsOnlyForADiskWithoutRoom(t *testing.T) {
 	t.Parallel()
-	for name, percent := range map[string]int64{"over the threshold": 97, "no room": 100} {
+	for name, c := range map[string]struct {
+		percent  int64
+		queueErr error
+		reopens  bool
+	}{
+		"over the threshold": {97, nil, true},
+		"no room":            {100, nil, false},
+		"the threshold hides failing queue writes": {97, syscall.ENOSPC, false},
+		"only the queue writes fail":               {50, syscall.EIO, false},
+	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			InVirtualTime(t, func(t *testing.T) {
@@ -33,14 +43,16 @@ func TestFormerMasterWaitsOnlyForADiskWithoutRoom(t *testing.T) {
 				disk := former.Disk.(*faultfs.FS)
 				fillDisk(disk, 97)
 				testutil.Eventually(t, "the report", func() bool { return former.Controller.Condition.Load().DiskFault })
-				fillDisk(disk, percent)
+				former.Store.SetDispatchError(c.queueErr)
+				fillDisk(disk, c.percent)
 				time.Sleep(2 * time.Second) // until the store has measured the disk again
 
 				former.Yield()
 				next.Promote(2, 2)
 				former.Assign(1, next, 2, 2)
 				time.Sleep(5 * time.Second)
-				testutil.Equal(t, "has asked to reopen", len(former.Controller.Reopen) == 1, percent < 100)
+				testutil.Equal(t, "has asked to reopen", len(former.Controller.Reopen) == 1, c.reopens)
+				former.Store.SetDispatchError(nil)
 				fillDisk(disk, 50)
 				testutil.Eventually(t, "the request to reopen", func() bool { return len(former.Controller.Reopen) == 1 })
 			})

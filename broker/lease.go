@@ -40,7 +40,7 @@ type lease struct {
 
 	end         atomic.Pointer[time.Time] // nil unless the broker has been elected
 	handedOver  atomic.Int32              // the epoch of a handover that is complete, or 0
-	cannotClose atomic.Bool               // see preventsClose
+	cannotClose atomic.Bool               // see diskWatch.preventsClose
 
 	// electedAddr is the address under which the controller has elected this broker, or nil.
 	electedAddr atomic.Pointer[string]
@@ -88,7 +88,7 @@ func (r *role) keepLease(ctx context.Context) {
 		}
 		r.checkUsersAreCurrent()
 		fault := disk.fault(time.Now())
-		r.lease.cannotClose.Store(preventsClose(fault))
+		r.lease.cannotClose.Store(disk.preventsClose(fault))
 		condition := replicas.Condition{DiskFault: fault != nil, CutOff: r.isCutOff()}
 		if handover != nil {
 			condition.HandedOverEpoch = r.lease.handedOver.Load()

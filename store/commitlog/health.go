@@ -28,6 +28,15 @@ func (l *CommitLog) Health() error {
 	return nil
 }
 
+// HasFailedWrites reports whether the system refuses writes of the log or of the queues. Health
+// hides that behind the error of SetDiskFull.
+func (l *CommitLog) HasFailedWrites() bool {
+	l.gateMu.Lock()
+	defer l.gateMu.Unlock()
+	full, ok := errors.AsType[*base.DiskFullError](l.noSpace)
+	return l.dispatchErr != nil || (ok && full.Cause != nil)
+}
+
 // awaitingProbeError means that a failure has cleared but no durable write has confirmed it yet.
 type awaitingProbeError struct{ cause error }
 
