@@ -103,8 +103,8 @@ func readmeCommand(ctx context.Context, arguments []string) error {
 			return fmt.Errorf("interrupted in the row %s; nothing was published", r.name)
 		}
 	}
-	rep.conditions = fmt.Sprintf("%d interleaved rounds of %v (%g s for the tail) on %s. ",
-		o.rounds, o.duration, o.tailDuration.Seconds(), sysio.Fingerprint(o.dir)) +
+	rep.conditions = fmt.Sprintf("%d interleaved rounds of %v (%g s for the tail, %g s under load) on %s. ",
+		o.rounds, o.duration, o.tailDuration.Seconds(), (o.tailDuration/loadedShortening).Seconds(), sysio.Fingerprint(o.dir)) +
 		fmt.Sprintf("Apache has a heap of %s. The run took %.0f minutes.\n", o.heap, time.Since(began).Minutes())
 	fmt.Print(rep.markdown())
 	if o.write {

@@ -36,10 +36,13 @@ func (l *tailLoad) isLoaded() bool {
 	return cmp.Or(l.rate, tailRate)*float64(cmp.Or(l.size, bodyBytes)) >= loadedBytesMin
 }
 
+// loadedShortening is how many times shorter a round under load is than a round of a light row.
+const loadedShortening = 3
+
 // duration returns the length of a round, given the length of a round of a light row.
 func (l *tailLoad) duration(light time.Duration) time.Duration {
 	if l.isLoaded() && !l.turnsOver {
-		return light / 3
+		return light / loadedShortening
 	}
 	return light
 }
