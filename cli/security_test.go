@@ -133,6 +133,11 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 		"namesrvAddr=a:9876;ns:9876":   "a:9876;ns:9876",
 		"namesrvAddr=ns:9876;ns2:9876": "ns:9876;ns2:9876",
 		"namesrvAddr=ns:9876\nperegrine.namesrvListen=9876": "a:9876;ns:9876",
+		"namesrvAddr=LOCALHOST:9876":                        "a:9876",
+		// In the next cases, a separate name server runs on the broker's machine.
+		"namesrvAddr=127.0.0.1:23876":                                     "a:23876",
+		"namesrvAddr=127.0.0.1:9876\nperegrine.namesrvListen=off":         "a:9876",
+		"namesrvAddr=localhost:9876;ns:9876\nperegrine.namesrvListen=off": "a:9876;ns:9876",
 	} {
 		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n"+own)
 		expectOutput(t, "add", run("security add --hosts b --broker-name broker-b "+dir), "peregrine cluster add")
@@ -142,11 +147,28 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 	}
 }
 
+func TestSecurityAddWritesAddressesThatEachNodeCanReach(t *testing.T) {
+	const grow, furtherName = "--hosts a,b,c", "--hosts b,c,d --broker-name broker-b"
+	for _, c := range []struct{ own, flags, file, want string }{
+		{"namesrvAddr=127.0.0.1:23876", grow, "n1/broker.conf", "namesrvAddr=a:9876;127.0.0.1:9876;c:9876;a:23876"},
+		{"bindAddress=10.0.0.1", grow, "n0/replica.conf", "namesrvAddr=10.0.0.1:9876;b:9876;c:9876"},
+		{"bindAddress=0.0.0.0", grow, "n0/replica.conf", "namesrvAddr=127.0.0.1:9876;b:9876;c:9876"},
+		{"enableControllerMode=true\ncontrollerAddr=127.0.0.1:9878;x:9878", furtherName, "n1/broker.conf", "controllerAddr=a:9878;x:9878"},
+	} {
+		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n"+c.own)
+		expectOutput(t, "add with "+c.own, run("security add "+c.flags+" "+dir), "peregrine cluster")
+		text, err := os.ReadFile(dir + "/" + c.file)
+		testutil.Must(t, err)
+		testutil.Contains(t, c.file+" with "+c.own, string(text), "\n"+c.want+"\n")
+	}
+}
+
 func TestSecurityAddNamesWhatAMergedFileLacksForGrowth(t *testing.T) {
 	for own, want := range map[string]string{
 		"brokerIP1=a":         "lacks brokerName, brokerIP1",
 		"brokerName=broker-a": "lacks brokerName, brokerIP1",
 		"brokerName=broker-a\nbrokerIP1=a\nnamesrvAddr=ns:9876\nperegrine.namesrvListen=off": "remove peregrine.namesrvListen=off from n0",
+		"brokerName=broker-a\nbrokerIP1=a\nperegrine.namesrvListen=127.0.0.1:9876":           "new nodes cannot reach the name server",
 	} {
 		dir := initAndMerge(t, own)
 		expectOutput(t, "add with "+own, run("security add --hosts a,b,c "+dir), "failed: "+want)

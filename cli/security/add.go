@@ -39,6 +39,8 @@ type knownNode struct {
 	node
 	text     []byte
 	settings map[string]string
+	// The name servers and controllers that the node uses, as other machines reach them.
+	nameServers, controllers []string
 }
 
 func addCommand() *cobra.Command {
@@ -166,12 +168,20 @@ func readNode(dir string, number int) (n knownNode, err error) {
 		number, _ := strconv.Atoi(value[strings.LastIndexByte(value, ':')+1:])
 		return number
 	}
-	n.node = node{id: id, host: n.settings["brokerIP1"], broker: port("listenPort", usual.broker),
+	n.node = node{id: id, host: n.settings["brokerIP1"], bind: n.settings["bindAddress"], broker: port("listenPort", usual.broker),
 		namesrv: port("peregrine.namesrvListen", usual.namesrv), grpc: port("peregrine.grpcListen", usual.grpc),
 		http: port("peregrine.http", usual.http)}
 	if !isHost(n.host) || n.broker == 0 || n.settings["brokerName"] == "" {
 		return n, fmt.Errorf("%s lacks brokerName, brokerIP1 or a valid listenPort; add the values that the running broker has", path)
 	}
+	if listen := n.settings["peregrine.namesrvListen"]; config.IsLoopback(listen) && !config.IsLoopback(n.host) {
+		return n, fmt.Errorf("new nodes cannot reach the name server on %s; set peregrine.namesrvListen=%d in %s and on its node",
+			listen, n.namesrv, path)
+	}
+	c := config.Config{NamesrvAddr: n.settings["namesrvAddr"], ControllerAddr: n.settings["controllerAddr"],
+		ControllerDLegerPeers: n.settings["controllerDLegerPeers"]}
+	n.nameServers = n.seenFromOutside(c.NameServers())
+	n.controllers = n.seenFromOutside(c.Controllers())
 	// Derive the controller's port from the name server's, for each of the two port layouts that
 	// parseNode assigns.
 	n.controller = n.namesrv + 2
@@ -214,7 +224,7 @@ func (a *addition) place(hosts []string) error {
 func (a *addition) findSeparateNameServers() {
 	first := a.known[0]
 	bind, _ := first.listensOn()
-	c := config.Config{NamesrvAddr: first.settings["namesrvAddr"], BindAddress: bind, NamesrvListen: strconv.Itoa(first.namesrv)}
+	c := config.Config{BindAddress: bind, NamesrvListen: strconv.Itoa(first.namesrv)}
 	var onNodes []string
 	for _, n := range a.known {
 		onNodes = append(onNodes, n.addr(n.namesrv))
@@ -222,7 +232,7 @@ func (a *addition) findSeparateNameServers() {
 	for _, n := range a.nodes {
 		onNodes = append(onNodes, n.addr(n.namesrv))
 	}
-	a.separateNameServers = slices.DeleteFunc(c.NameServers(), func(addr string) bool {
+	a.separateNameServers = slices.DeleteFunc(slices.Clone(first.nameServers), func(addr string) bool {
 		return c.IsEmbeddedNamesrv(addr) || slices.Contains(onNodes, addr)
 	})
 }
@@ -237,19 +247,16 @@ func (a *addition) findCluster() error {
 		}
 		return nil
 	}
-	var c config.Config
 	for _, n := range a.known {
 		if a.runsNameServer(n) {
 			a.nameServers = append(a.nameServers, n.addr(n.namesrv))
 		}
-		c.ControllerAddr = cmp.Or(c.ControllerAddr, n.settings["controllerAddr"])
-		c.ControllerDLegerPeers = cmp.Or(c.ControllerDLegerPeers, n.settings["controllerDLegerPeers"])
 		if a.controllers == nil {
-			a.controllers = c.Controllers()
+			a.controllers = n.controllers
 		}
 	}
 	if a.nameServers == nil {
-		a.nameServers = []string{first.settings["namesrvAddr"]}
+		a.nameServers = first.nameServers
 		// The first node's namesrvAddr already includes the separate name servers.
 		a.separateNameServers = nil
 	}
@@ -262,8 +269,7 @@ func (a *addition) findCluster() error {
 // runsNameServer reports whether the embedded name server of a node is on. By default it is off if
 // the node's namesrvAddr lists only separate name servers.
 func (a *addition) runsNameServer(n knownNode) bool {
-	c := config.Config{NamesrvAddr: n.settings["namesrvAddr"]}
-	usesOnlyOthers := c.NamesrvAddr != "" && slices.Equal(c.NameServers(), a.separateNameServers)
+	usesOnlyOthers := n.nameServers != nil && slices.Equal(n.nameServers, a.separateNameServers)
 	return n.namesrv != 0 && (n.settings["peregrine.namesrvListen"] != "" || !usesOnlyOthers)
 }
 

@@ -26,7 +26,7 @@ func (l *loader) chooseBindAddress(c *Config, standsInForApache bool) {
 		s := l.settings[key]
 		if s.Origin.Name == namesrvEnv {
 			// This variable is often set for the admin commands, with this broker's own address.
-			return slices.ContainsFunc(c.NameServers(), func(addr string) bool { return !isLoopback(addr) })
+			return slices.ContainsFunc(c.NameServers(), func(addr string) bool { return !IsLoopback(addr) })
 		}
 		return s.Value != "" && switchValue(s.Value) != "false"
 	}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 )
 
 // DevLogFileBytes is mappedFileSizeCommitLog with peregrine.dev. The largest message still fits.
@@ -107,7 +108,7 @@ func (l *loader) checkDevPeers(c *Config) {
 	const remedy = "--dev joins no name servers, controllers or masters on other machines, " +
 		"and local ones only if the command line names them; remove this setting or --dev"
 	isForeign := func(addr string) bool {
-		return !isLoopback(addr) || (!l.isFromCommand("namesrvAddr") && !c.IsEmbeddedNamesrv(addr))
+		return !IsLoopback(addr) || (!l.isFromCommand("namesrvAddr") && !c.IsEmbeddedNamesrv(addr))
 	}
 	if slices.ContainsFunc(c.NameServers(), isForeign) {
 		l.failKey("namesrvAddr", c, remedy)
@@ -116,7 +117,7 @@ func (l *loader) checkDevPeers(c *Config) {
 	case c.BrokerRole != Slave:
 	case !l.isFromCommand("brokerRole"):
 		l.failKey("brokerRole", c, remedy)
-	case c.HaMasterAddress != "" && !isLoopback(c.HaMasterAddress):
+	case c.HaMasterAddress != "" && !IsLoopback(c.HaMasterAddress):
 		l.failKey("haMasterAddress", c, remedy)
 	}
 }
@@ -124,7 +125,7 @@ func (l *loader) checkDevPeers(c *Config) {
 // checkDevAdvertised keeps the routes from leading clients to the broker whose file this is.
 func (l *loader) checkDevAdvertised(c *Config) {
 	check := func(key, value string) {
-		if value != "" && !isLoopback(value) && !l.isFromCommand(key) {
+		if value != "" && !IsLoopback(value) && !l.isFromCommand(key) {
 			l.failKey(key, c, "--dev advertises only a loopback address to its clients, unless the command line names another address")
 		}
 	}
@@ -135,30 +136,30 @@ func (l *loader) checkDevAdvertised(c *Config) {
 }
 
 func (l *loader) checkDevListeners(c *Config) {
-	if (l.inImage || l.isFromCommand("bindAddress")) && !isLoopback(c.BrokerAddr()) {
+	if (l.inImage || l.isFromCommand("bindAddress")) && !IsLoopback(c.BrokerAddr()) {
 		return
 	}
 	const remedy = "--dev listens only on loopback, unless --bind names another address"
-	if !isLoopback(c.BrokerAddr()) {
+	if !IsLoopback(c.BrokerAddr()) {
 		l.failKey("bindAddress", c, remedy)
 		return
 	}
 	for key, address := range map[string]func() (string, bool){"peregrine.http": c.HTTPAddr, "peregrine.grpcListen": c.GRPCAddr,
 		"peregrine.namesrvListen": c.NamesrvAddrToListen, "metricsPromExporterHost": c.ExporterAddr} {
-		if addr, on := address(); on && !isLoopback(addr) {
+		if addr, on := address(); on && !IsLoopback(addr) {
 			l.failKey(key, c, remedy)
 		}
 	}
 }
 
-// isLoopback reports whether a host or host:port is on loopback. It resolves no names.
-func isLoopback(addr string) bool {
+// IsLoopback reports whether a host or host:port is on loopback. It resolves no names.
+func IsLoopback(addr string) bool {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
 		host = addr
 	}
 	ip, _ := netip.ParseAddr(host)
-	return host == "localhost" || ip.IsLoopback()
+	return strings.EqualFold(host, "localhost") || ip.IsLoopback()
 }
 
 // DevMarker returns the path of the file that marks the store of a development broker.

@@ -41,7 +41,7 @@ func TestDevObeysTheCommandLine(t *testing.T) {
 func TestRunningDevBrokerStaysOnLoopback(t *testing.T) {
 	c, report := mustLoad(t, "metricsExporterType=PROM", "--dev")
 	c.Advertised = Address{Host: "192.0.2.1", Local: true}
-	if addr, _ := c.ExporterAddr(); !isLoopback(addr) {
+	if addr, _ := c.ExporterAddr(); !IsLoopback(addr) {
 		t.Errorf("the exporter listens on %s", addr)
 	}
 	_, err := NewLive(c, report.Origins).Change(map[string]string{"namesrvAddr": "192.0.2.1:9876"}, func([]Change) {})
