@@ -83,7 +83,7 @@ func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
 			t.Fatalf("after request %d, the successor has\n%s\nwant\n%s", everyChange[n].code, got, want)
 		}
 		next.Shutdown()
-		old.Shutdown()
+		old.ShutdownWithoutSlaves()
 	}
 }
 

@@ -53,6 +53,7 @@ type Broker struct {
 	Began time.Time
 
 	setup setup
+	live  *config.Live
 	ended bool
 }
 
@@ -146,8 +147,9 @@ func (b *Broker) recoverStore() error {
 	fatal := &atomic.Pointer[error]{}
 	b.Fatal = fatal
 
+	b.live = config.NewLive(b.Config, nil)
 	o := b.Options
-	o.Config = config.NewLive(b.Config, nil)
+	o.Config = b.live
 	o.FS = b.Disk
 	o.Network = cmp.Or(o.Network, testutil.NetworkOf(b.T))
 	o.Store = st
@@ -178,12 +180,23 @@ func (b *Broker) OpenPorts() {
 	if err := b.Start(ctx, "127.0.0.1:0", "127.0.0.1:0", namesrvAddr); err != nil {
 		b.T.Fatal(err)
 	}
-	b.T.Cleanup(func() { b.Shutdown() })
+	b.T.Cleanup(b.ShutdownWithoutSlaves)
 	b.Addr = b.Gateway().Bound(frontend.PortBroker).String()
 	b.GRPCTarget = b.Gateway().Bound(frontend.PortGRPC).String()
 	if b.setup.dialAdmin != nil {
 		b.Admin = b.setup.dialAdmin(b)
 	}
+}
+
+// ShutdownWithoutSlaves is Shutdown with a short slaveTimeout. At the end of a test, the slaves have
+// usually stopped already, and their master would wait three seconds for them.
+func (b *Broker) ShutdownWithoutSlaves() {
+	if !b.ended && b.Controller != nil {
+		if _, err := b.live.Change(map[string]string{"slaveTimeout": "10"}, func([]config.Change) {}); err != nil {
+			b.T.Errorf("shorten slaveTimeout: %v", err)
+		}
+	}
+	b.Shutdown()
 }
 
 // Shutdown ends the broker as SIGTERM does. It may be called twice.
