@@ -466,14 +466,16 @@ func TestClientsThatLeaveAtOncePinNoFile(t *testing.T) {
 // Together the clients ask for many times the outbound budget.
 func TestManyConsumersOfLargeMessagesKeepTheirConnections(t *testing.T) {
 	const clients, count, size = 200, 4, 220_000
-	for name, row := range map[string]struct {
+	rows := []struct {
+		name     string
 		isOnDisk bool
 		loops    int
 	}{
-		"memory, 1 loop": {false, 1}, "memory, 4 loops": {false, 4},
-		"disk, 1 loop": {true, 1}, "disk, 4 loops": {true, 4},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{"memory, 1 loop", false, 1}, {"disk, 4 loops", true, 4},
+		{"memory, 4 loops", false, 4}, {"disk, 1 loop", true, 1},
+	}
+	for _, row := range testutil.Rounds(rows[:2], rows) {
+		t.Run(row.name, func(t *testing.T) {
 			loops := fmt.Sprint("peregrine.eventLoops=", row.loops)
 			b := Start(t, WithGRPC(), WithOptions(WithNetworkBudget(24<<20)), With(roomyFiles, loops))
 			bodies := storeBodies(b, "", slices.Repeat([]int{size}, count)...)
