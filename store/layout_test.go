@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"peregrine/internal/sysio"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -161,7 +162,7 @@ func TestForeignDirectoriesAreRefusedUntouched(t *testing.T) {
 		}, []string{"enableLmq"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, locked := range []bool{true, false} {
+			for _, locked := range testutil.Rounds([]bool{false}, []bool{true, false}) {
 				root := t.TempDir()
 				set := filled(t, root)
 				if !locked {

@@ -85,7 +85,7 @@ func TestGapInAQueueIsRebuiltFromTheLog(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []string{"plain", "slave", "ext", "batch"} {
 		for _, stop := range []string{"clean", "kill", "power cut", "lost state file"} {
-			for _, missing := range []int64{1, 3} {
+			for _, missing := range testutil.Rounds([]int64{1}, []int64{1, 3}) {
 				t.Run(fmt.Sprintf("%s, %s, file %d", kind, stop, missing), func(t *testing.T) {
 					g, dir := newQueueGap(t, kind, stop), "0"
 					if kind == "batch" && stop != "kill" && stop != "power cut" {

@@ -60,7 +60,11 @@ func generateCluster(seed uint64) script {
 	}
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 2)), cluster: true}
 	g.setUpCluster(seed, g.chooseFeatures())
-	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, stepsPerClusterSeed)
+	length := stepsPerClusterSeed
+	if isQuick() {
+		length = quickClusterSteps
+	}
+	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, length)
 }
 
 // setUpCluster writes the first steps of a seed without applications. names are its features.

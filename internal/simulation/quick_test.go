@@ -15,13 +15,17 @@ import (
 // following seeds and scripts with three nodes. They were picked for the statements of the broker
 // that they reach in a second of processor time. "make ci" runs the rest.
 var (
-	quickSeeds          = []uint64{4, 5, 6, 11, 19, 28, 30, 34, 36, 38, 54}
+	quickSeeds          = []uint64{4, 5, 6, 11, 19, 28, 30}
 	quickClusterSeeds   = []uint64{8}
 	quickSwarmSeeds     = []uint64{1, 6} // redeliveries, and retries that move
 	quickClusterScripts = []string{"cluster-changes-before-stop", "cluster-lite-parent-that-a-new-replica-lacks",
 		"cluster-second-broker-name", "cluster-setting-through-a-slave", "cluster-slave-whose-master-is-silent",
 		"cluster-slave-with-a-narrow-link", "cluster-snapshot-from-the-only-copy-after-a-kill", "popped-copies-and-a-failover"}
 )
+
+// quickClusterSteps takes the place of stepsPerClusterSeed in plain "go test". A whole seed with three
+// nodes needs ten seconds of processor time.
+const quickClusterSteps = 40
 
 // isQuick reports whether this is plain "go test", in which nothing asks for more or other runs.
 func isQuick() bool {
