@@ -133,11 +133,8 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 		"namesrvAddr=a:9876;ns:9876":   "a:9876;ns:9876",
 		"namesrvAddr=ns:9876;ns2:9876": "ns:9876;ns2:9876",
 		"namesrvAddr=ns:9876\nperegrine.namesrvListen=9876": "a:9876;ns:9876",
-		"namesrvAddr=LOCALHOST:9876":                        "a:9876",
-		// In the next cases, a separate name server runs on the broker's machine.
-		"namesrvAddr=127.0.0.1:23876":                                     "a:23876",
-		"namesrvAddr=127.0.0.1:9876\nperegrine.namesrvListen=off":         "a:9876",
-		"namesrvAddr=localhost:9876;ns:9876\nperegrine.namesrvListen=off": "a:9876;ns:9876",
+		"namesrvAddr=0.0.0.0:9876\nbindAddress=auto":        "a:9876",
+		"namesrvAddr=10.0.0.1:9876\nbindAddress=10.0.0.1":   "a:9876",
 	} {
 		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n"+own)
 		expectOutput(t, "add", run("security add --hosts b --broker-name broker-b "+dir), "peregrine cluster add")
@@ -147,19 +144,42 @@ func TestSecurityAddListsOnlyTheNameServersThatAMergedBrokerUses(t *testing.T) {
 	}
 }
 
-func TestSecurityAddWritesAddressesThatEachNodeCanReach(t *testing.T) {
-	const grow, furtherName = "--hosts a,b,c", "--hosts b,c,d --broker-name broker-b"
-	for _, c := range []struct{ own, flags, file, want string }{
-		{"namesrvAddr=127.0.0.1:23876", grow, "n1/broker.conf", "namesrvAddr=a:9876;127.0.0.1:9876;c:9876;a:23876"},
-		{"bindAddress=10.0.0.1", grow, "n0/replica.conf", "namesrvAddr=10.0.0.1:9876;b:9876;c:9876"},
-		{"bindAddress=0.0.0.0", grow, "n0/replica.conf", "namesrvAddr=127.0.0.1:9876;b:9876;c:9876"},
-		{"enableControllerMode=true\ncontrollerAddr=127.0.0.1:9878;x:9878", furtherName, "n1/broker.conf", "controllerAddr=a:9878;x:9878"},
+func TestSecurityAddLetsAGrownBrokerReachItsOwnNameServer(t *testing.T) {
+	packaged, err := os.ReadFile("../deploy/package/broker.conf")
+	testutil.Must(t, err)
+	for own, want := range map[string]string{
+		string(packaged):                        "127.0.0.1",
+		"bindAddress=0.0.0.0":                   "127.0.0.1",
+		"bindAddress=10.0.0.1":                  "10.0.0.1",
+		"peregrine.namesrvListen=10.0.0.1:9876": "10.0.0.1",
+		"bindAddress=10.0.0.1\nperegrine.namesrvListen=0.0.0.0:9876": "127.0.0.1",
+	} {
+		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n"+own)
+		expectOutput(t, "add with "+own, run("security add --hosts a,b,c "+dir), "peregrine cluster grow")
+		text, err := os.ReadFile(dir + "/n0/replica.conf")
+		testutil.Must(t, err)
+		testutil.Contains(t, "replica.conf with "+own, string(text), "\nnamesrvAddr="+want+":9876;b:9876;c:9876\n")
+	}
+}
+
+func TestSecurityAddRefusesAddressesThatNewNodesCannotReach(t *testing.T) {
+	const grow, furtherName = "a,b,c", "b --broker-name broker-b"
+	const listens, elsewhere = "failed: new nodes cannot reach a name server that listens on ", "failed: nodes on other machines cannot reach "
+	for _, c := range []struct{ own, hosts, want string }{
+		{"bindAddress=127.0.0.1", grow, listens + "127.0.0.1"},
+		{"peregrine.namesrvListen=127.0.0.1:9876", furtherName, listens + "127.0.0.1"},
+		{"namesrvAddr=127.0.0.1:23876", grow, elsewhere + "127.0.0.1:23876"},
+		{"namesrvAddr=0.0.0.0:23876", furtherName, elsewhere + "0.0.0.0:23876"},
+		{"namesrvAddr=ns:9876;LOCALHOST:9876\nperegrine.namesrvListen=off", furtherName, elsewhere + "LOCALHOST:9876"},
+		{"enableControllerMode=true\ncontrollerAddr=x:9878;127.0.0.1:9878", furtherName, elsewhere + "127.0.0.1:9878"},
+		{"brokerIP1=127.0.0.1", "127.0.0.1,b,c", elsewhere + "127.0.0.1:10911"},
+		// In the next cases, each node can reach what it dials.
+		{"namesrvAddr=127.0.0.1:23876", "a,a,a", "peregrine cluster grow"},
+		{"brokerIP1=127.0.0.1\nbindAddress=127.0.0.1", "127.0.0.1,127.0.0.2,127.0.0.3", "peregrine cluster grow"},
+		{"bindAddress=127.0.0.1\nnamesrvAddr=ns:9876\nperegrine.namesrvListen=off", furtherName, "peregrine cluster add"},
 	} {
 		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\n"+c.own)
-		expectOutput(t, "add with "+c.own, run("security add "+c.flags+" "+dir), "peregrine cluster")
-		text, err := os.ReadFile(dir + "/" + c.file)
-		testutil.Must(t, err)
-		testutil.Contains(t, c.file+" with "+c.own, string(text), "\n"+c.want+"\n")
+		expectOutput(t, "add with "+c.own, run("security add "+dir+" --hosts "+c.hosts), c.want)
 	}
 }
 
@@ -168,7 +188,6 @@ func TestSecurityAddNamesWhatAMergedFileLacksForGrowth(t *testing.T) {
 		"brokerIP1=a":         "lacks brokerName, brokerIP1",
 		"brokerName=broker-a": "lacks brokerName, brokerIP1",
 		"brokerName=broker-a\nbrokerIP1=a\nnamesrvAddr=ns:9876\nperegrine.namesrvListen=off": "remove peregrine.namesrvListen=off from n0",
-		"brokerName=broker-a\nbrokerIP1=a\nperegrine.namesrvListen=127.0.0.1:9876":           "new nodes cannot reach the name server",
 	} {
 		dir := initAndMerge(t, own)
 		expectOutput(t, "add with "+own, run("security add --hosts a,b,c "+dir), "failed: "+want)

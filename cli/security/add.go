@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -39,8 +40,6 @@ type knownNode struct {
 	node
 	text     []byte
 	settings map[string]string
-	// The name servers and controllers that the node uses, as other machines reach them.
-	nameServers, controllers []string
 }
 
 func addCommand() *cobra.Command {
@@ -86,6 +85,9 @@ func (a *addition) run(hosts []string) error {
 	}
 	a.findSeparateNameServers()
 	if err := a.findCluster(); err != nil {
+		return err
+	}
+	if err := a.checkReachable(); err != nil {
 		return err
 	}
 	for _, n := range a.nodes[len(a.old):] {
@@ -168,20 +170,17 @@ func readNode(dir string, number int) (n knownNode, err error) {
 		number, _ := strconv.Atoi(value[strings.LastIndexByte(value, ':')+1:])
 		return number
 	}
-	n.node = node{id: id, host: n.settings["brokerIP1"], bind: n.settings["bindAddress"], broker: port("listenPort", usual.broker),
+	n.node = node{id: id, host: n.settings["brokerIP1"], broker: port("listenPort", usual.broker),
 		namesrv: port("peregrine.namesrvListen", usual.namesrv), grpc: port("peregrine.grpcListen", usual.grpc),
 		http: port("peregrine.http", usual.http)}
 	if !isHost(n.host) || n.broker == 0 || n.settings["brokerName"] == "" {
 		return n, fmt.Errorf("%s lacks brokerName, brokerIP1 or a valid listenPort; add the values that the running broker has", path)
 	}
-	if listen := n.settings["peregrine.namesrvListen"]; config.IsLoopback(listen) && !config.IsLoopback(n.host) {
-		return n, fmt.Errorf("new nodes cannot reach the name server on %s; set peregrine.namesrvListen=%d in %s and on its node",
-			listen, n.namesrv, path)
+	host, _, _ := net.SplitHostPort(n.settings["peregrine.namesrvListen"])
+	host = cmp.Or(host, n.settings["bindAddress"])
+	if isHost(host) && !strings.EqualFold(host, "auto") {
+		n.bind = host
 	}
-	c := config.Config{NamesrvAddr: n.settings["namesrvAddr"], ControllerAddr: n.settings["controllerAddr"],
-		ControllerDLegerPeers: n.settings["controllerDLegerPeers"]}
-	n.nameServers = n.seenFromOutside(c.NameServers())
-	n.controllers = n.seenFromOutside(c.Controllers())
 	// Derive the controller's port from the name server's, for each of the two port layouts that
 	// parseNode assigns.
 	n.controller = n.namesrv + 2
@@ -224,7 +223,7 @@ func (a *addition) place(hosts []string) error {
 func (a *addition) findSeparateNameServers() {
 	first := a.known[0]
 	bind, _ := first.listensOn()
-	c := config.Config{BindAddress: bind, NamesrvListen: strconv.Itoa(first.namesrv)}
+	c := config.Config{NamesrvAddr: first.settings["namesrvAddr"], BindAddress: bind, NamesrvListen: strconv.Itoa(first.namesrv)}
 	var onNodes []string
 	for _, n := range a.known {
 		onNodes = append(onNodes, n.addr(n.namesrv))
@@ -232,7 +231,7 @@ func (a *addition) findSeparateNameServers() {
 	for _, n := range a.nodes {
 		onNodes = append(onNodes, n.addr(n.namesrv))
 	}
-	a.separateNameServers = slices.DeleteFunc(slices.Clone(first.nameServers), func(addr string) bool {
+	a.separateNameServers = slices.DeleteFunc(c.NameServers(), func(addr string) bool {
 		return c.IsEmbeddedNamesrv(addr) || slices.Contains(onNodes, addr)
 	})
 }
@@ -247,16 +246,19 @@ func (a *addition) findCluster() error {
 		}
 		return nil
 	}
+	var c config.Config
 	for _, n := range a.known {
 		if a.runsNameServer(n) {
 			a.nameServers = append(a.nameServers, n.addr(n.namesrv))
 		}
+		c.ControllerAddr = cmp.Or(c.ControllerAddr, n.settings["controllerAddr"])
+		c.ControllerDLegerPeers = cmp.Or(c.ControllerDLegerPeers, n.settings["controllerDLegerPeers"])
 		if a.controllers == nil {
-			a.controllers = n.controllers
+			a.controllers = c.Controllers()
 		}
 	}
 	if a.nameServers == nil {
-		a.nameServers = first.nameServers
+		a.nameServers = []string{first.settings["namesrvAddr"]}
 		// The first node's namesrvAddr already includes the separate name servers.
 		a.separateNameServers = nil
 	}
@@ -269,8 +271,35 @@ func (a *addition) findCluster() error {
 // runsNameServer reports whether the embedded name server of a node is on. By default it is off if
 // the node's namesrvAddr lists only separate name servers.
 func (a *addition) runsNameServer(n knownNode) bool {
-	usesOnlyOthers := n.nameServers != nil && slices.Equal(n.nameServers, a.separateNameServers)
+	c := config.Config{NamesrvAddr: n.settings["namesrvAddr"]}
+	usesOnlyOthers := c.NamesrvAddr != "" && slices.Equal(c.NameServers(), a.separateNameServers)
 	return n.namesrv != 0 && (n.settings["peregrine.namesrvListen"] != "" || !usesOnlyOthers)
+}
+
+// checkReachable fails if the new nodes would get an address of the first node's file that leads
+// nowhere from their machines. The command does not guess a better address: a separate server may
+// listen only on loopback, and peregrine.apachePeers must name the address that nodes dial.
+func (a *addition) checkReachable() error {
+	first := a.known[0]
+	path := filepath.Join(a.dir, first.id, "broker.conf")
+	if first.namesrv != 0 && config.IsLoopback(first.bind) && !config.IsLoopback(first.host) {
+		return fmt.Errorf("new nodes cannot reach a name server that listens on %s; change bindAddress or peregrine.namesrvListen "+
+			"in %s and on its node", first.bind, path)
+	}
+	isElsewhere := func(n node) bool { return n.host != first.host && !config.IsLoopback(n.host) }
+	if !slices.ContainsFunc(a.nodes, isElsewhere) {
+		return nil
+	}
+	dialed := slices.Concat([]string{first.addr(first.broker)}, a.nameServers, a.separateNameServers, a.controllers)
+	c := config.Config{NamesrvAddr: strings.Join(dialed, ";")}
+	for _, addr := range c.NameServers() {
+		host, _, _ := net.SplitHostPort(addr)
+		if config.IsLoopback(host) || net.ParseIP(host).IsUnspecified() {
+			return fmt.Errorf("nodes on other machines cannot reach %s; write that machine's address instead in %s, "+
+				"and also in peregrine.apachePeers if it lists the server", addr, path)
+		}
+	}
+	return nil
 }
 
 // isNodeKey reports whether a key says where a node is or what role it has, and so is not copied.

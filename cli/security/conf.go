@@ -17,8 +17,9 @@ import (
 // node is one process and its ports. The VIP and HA ports follow from that of the broker.
 type node struct {
 	id, host                                string
-	bind                                    string // the bindAddress of an existing node, or empty
 	broker, namesrv, controller, grpc, http int
+	// bind is empty unless the node exists, and its name server listens on a single address.
+	bind string
 }
 
 func (n node) addr(port int) string { return net.JoinHostPort(n.host, strconv.Itoa(port)) }
@@ -34,7 +35,7 @@ func (n node) collidesWith(other node) bool {
 // listensOn returns the node's bindAddress, and the address at which it finds itself.
 func (n node) listensOn() (bind, local string) {
 	switch ip := net.ParseIP(n.host); {
-	case isHost(n.bind):
+	case n.bind != "":
 		return n.bind, n.bind
 	case ip.IsLoopback():
 		return n.host, n.host
@@ -44,19 +45,6 @@ func (n node) listensOn() (bind, local string) {
 		return "::", "127.0.0.1"
 	}
 	return "0.0.0.0", "127.0.0.1"
-}
-
-// seenFromOutside returns addresses from the node's file as other machines must dial them. On another
-// machine, a loopback address would lead to that machine.
-func (n node) seenFromOutside(addrs []string) []string {
-	addrs = slices.Clone(addrs)
-	for i, addr := range addrs {
-		if config.IsLoopback(addr) && !config.IsLoopback(n.host) {
-			_, port, _ := net.SplitHostPort(addr)
-			addrs[i] = net.JoinHostPort(n.host, port)
-		}
-	}
-	return addrs
 }
 
 func isHost(s string) bool {
