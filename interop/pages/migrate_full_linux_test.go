@@ -49,7 +49,7 @@ func (h *hosts) startApache(name string, settings ...string) {
 // fillApache leaves the group billing with two of three messages to consume. Unlike fillOrders, it
 // waits for Apache RocketMQ's routes and queues.
 func (h *hosts) fillApache() {
-	h.prints("mq0", "peregrine cluster", "broker-a")
+	h.prints("mq0", "peregrine cluster --timeout 30s", "broker-a")
 	h.prints("mq0", "peregrine topic create orders -q 1 --timeout 30s", "created")
 	h.prints("mq0", "peregrine topic describe orders", "orders")
 	h.sh("mq0", "peregrine group create billing --timeout 30s; peregrine produce orders first second third --timeout 30s")
