@@ -164,7 +164,8 @@ func TestSecurityAddLetsAGrownBrokerReachItsOwnNameServer(t *testing.T) {
 
 func TestSecurityAddRefusesAddressesThatNewNodesCannotReach(t *testing.T) {
 	const grow, furtherName = "a,b,c", "b --broker-name broker-b"
-	const listens, elsewhere = "failed: new nodes cannot reach a name server that listens on ", "failed: nodes on other machines cannot reach "
+	const listens = "failed: new nodes cannot reach a name server that listens on "
+	const elsewhere = "failed: nodes on other machines cannot reach "
 	for _, c := range []struct{ own, hosts, want string }{
 		{"bindAddress=127.0.0.1", grow, listens + "127.0.0.1"},
 		{"peregrine.namesrvListen=127.0.0.1:9876", furtherName, listens + "127.0.0.1"},

@@ -23,8 +23,8 @@ var (
 		"cluster-slave-with-a-narrow-link", "cluster-snapshot-from-the-only-copy-after-a-kill", "popped-copies-and-a-failover"}
 )
 
-// quickClusterSteps takes the place of stepsPerClusterSeed in plain "go test". A whole seed with three
-// nodes needs ten seconds of processor time.
+// quickClusterSteps takes the place of stepsPerClusterSeed in plain "go test". A whole seed with
+// three nodes needs ten seconds of processor time.
 const quickClusterSteps = 40
 
 // isQuick reports whether this is plain "go test", in which nothing asks for more or other runs.

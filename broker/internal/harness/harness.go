@@ -188,8 +188,8 @@ func (b *Broker) OpenPorts() {
 	}
 }
 
-// ShutdownWithoutSlaves is Shutdown with a short slaveTimeout. At the end of a test, the slaves have
-// usually stopped already, and their master would wait three seconds for them.
+// ShutdownWithoutSlaves is Shutdown with a short slaveTimeout. At the end of a test, the slaves
+// have usually stopped already, and their master would wait three seconds for them.
 func (b *Broker) ShutdownWithoutSlaves() {
 	if !b.ended && b.Controller != nil {
 		if _, err := b.live.Change(map[string]string{"slaveTimeout": "10"}, func([]config.Change) {}); err != nil {
