@@ -5,8 +5,11 @@ package interop
 import (
 	"crypto/rand"
 	"encoding/hex"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -99,9 +102,25 @@ func (r *ClientProcess) LogOnFailure() {
 		return
 	}
 	r.T.Logf("%s:\n%s", r.Name, LogTail(r.Process.LogFile))
-	if own := filepath.Join(r.Dir, "logs", "rocketmqlogs", "rocketmq_client.log"); FileExists(own) {
-		r.T.Log(LogTail(own))
+
+	// The Java client 5.x writes to the second file if rocketmq-tools is on its class path.
+	for _, name := range []string{"rocketmq_client.log", "tools_default.log"} {
+		if file := filepath.Join(r.Dir, "logs", "rocketmqlogs", name); FileExists(file) {
+			r.T.Logf("%s\n--- the last errors in %s\n%s", LogTail(file), name, lastErrors(file))
+		}
 	}
+}
+
+// lastErrors returns the last errors in a log of the Java client, each with the line that names its
+// exception. The client logs so much that an early error is not in the tail of the file.
+func lastErrors(file string) string {
+	const errorsMax = 10
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return err.Error()
+	}
+	found := regexp.MustCompile(`(?m)^\S+ \S+ ERROR .*\n.*`).FindAllString(string(text), -1)
+	return strings.Join(found[max(0, len(found)-errorsMax):], "\n")
 }
 
 // NewRun returns a unique suffix for topics and groups, so that runs can share a broker.
