@@ -30,6 +30,13 @@ public final class Main {
      */
     private static final long START_STEP_MS = 200;
 
+    /**
+     * These scenarios run first, one at a time, because the startup of the other scenarios can stall
+     * a thread for seconds. "pull" times a held pull. In "trace", the client sends its records with
+     * fixed timeouts of 3 s and 5 s, and drops the records if a timeout expires.
+     */
+    private static final String[] RUN_ALONE = {"pull", "trace"};
+
     private static Map<String, Scenario> scenarios() {
         Map<String, Scenario> all = new TreeMap<>();
         all.put("send", SendScenarios::send);
@@ -99,9 +106,10 @@ public final class Main {
         input.start();
 
         warmUp(new Session("warm-up", options, gate));
-        // This scenario times a held pull, which the startup of the others would delay by seconds.
-        if (chosen.remove("pull")) {
-            runOne(new Session("pull", options, gate), all.get("pull"));
+        for (String name : RUN_ALONE) {
+            if (chosen.remove(name)) {
+                runOne(new Session(name, options, gate), all.get(name));
+            }
         }
         List<Thread> threads = new ArrayList<>();
         for (String name : chosen) {

@@ -80,6 +80,7 @@ final class PromiseScenarios {
         TransactionMQProducer producer = new TransactionMQProducer(session.group("late"));
         producer.setNamesrvAddr(session.namesrv);
         producer.setSendMsgTimeout(Session.SEND_TIMEOUT_MS);
+        producer.setMqClientApiTimeout(Session.SEND_TIMEOUT_MS);
         producer.setTransactionListener(new TransactionListener() {
             @Override
             public LocalTransactionState executeLocalTransaction(Message message, Object argument) {

@@ -113,6 +113,7 @@ final class Session {
     DefaultMQAdminExt admin() throws Exception {
         DefaultMQAdminExt admin = new DefaultMQAdminExt(hook(), (long) SEND_TIMEOUT_MS);
         admin.setNamesrvAddr(namesrv);
+        admin.setMqClientApiTimeout(SEND_TIMEOUT_MS);
         admin.setInstanceName("admin-" + scenario + "-" + run);
         admin.start();
         closers.add(admin::shutdown);
@@ -312,6 +313,8 @@ final class Session {
 
     /** MQAdmin.createTopic has three parameters in 4.9.4 and four in 5.x. */
     void createTopic(DefaultMQProducer producer, String topic, int queues) throws Exception {
+        // createTopic has a timeout of its own, which the settings of the producer do not change.
+        producer.getDefaultMQProducerImpl().getmQClientFactory().getMQAdminImpl().setTimeoutMillis(SEND_TIMEOUT_MS);
         for (Method method : producer.getClass().getMethods()) {
             if (!method.getName().equals("createTopic")) {
                 continue;

@@ -53,6 +53,7 @@ final class TransactionScenarios {
         producer.setNamesrvAddr(session.namesrv);
         producer.setInstanceName("transactions-" + session.scenario + "-" + session.run);
         producer.setSendMsgTimeout(Session.SEND_TIMEOUT_MS);
+        producer.setMqClientApiTimeout(Session.SEND_TIMEOUT_MS);
         producer.setTransactionListener(new TransactionListener() {
             @Override
             public LocalTransactionState executeLocalTransaction(Message message, Object argument) {
