@@ -319,7 +319,10 @@ func (c *Config) NameServers() []string {
 func (c *Config) IsEmbeddedNamesrv(addr string) bool {
 	own, on := c.NamesrvAddrToListen()
 	boundHost, ownPort, _ := net.SplitHostPort(own)
-	host, port, _ := net.SplitHostPort(strings.Replace(addr, "localhost:", "127.0.0.1:", 1))
+	host, port, _ := net.SplitHostPort(addr)
+	if strings.EqualFold(host, "localhost") {
+		host = "127.0.0.1"
+	}
 	ip, _ := netip.ParseAddr(host)
 	bound, _ := netip.ParseAddr(boundHost)
 	isAdvertised := host == c.Advertised.Host && c.Advertised.Local

@@ -164,6 +164,7 @@ func TestFileOverridesNamesrvEnv(t *testing.T) {
 func TestNameServers(t *testing.T) {
 	for args, external := range map[string]string{
 		"-n localhost:9876;[::1]:9876;127.0.0.1:9876;":     "",
+		"-n LOCALHOST:9876":                                "",
 		"-n 127.0.0.1:19876 peregrine.namesrvListen=19876": "",
 		"-n 127.0.0.1:9876;ns:9876;fd00::1:9876":           "ns:9876 [fd00::1]:9876",
 		"-n 127.0.0.1:9877":                                "127.0.0.1:9877",
