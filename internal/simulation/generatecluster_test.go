@@ -55,15 +55,17 @@ var clusterFaults = []choice{
 
 // generateCluster writes the script of a seed with three nodes.
 func generateCluster(seed uint64) script {
+	return generateClusterOfLength(seed, stepsPerClusterSeed)
+}
+
+// generateClusterOfLength is generateCluster with a given number of steps. The number does not
+// apply to odd seeds, which run applications.
+func generateClusterOfLength(seed uint64, length int) script {
 	if seed%2 == 1 {
 		return generateApps(seed, true)
 	}
 	g := &generator{Rand: rand.New(rand.NewPCG(seed, 2)), cluster: true}
 	g.setUpCluster(seed, g.chooseFeatures())
-	length := stepsPerClusterSeed
-	if isQuick() {
-		length = quickClusterSteps
-	}
 	return g.fill(slices.Concat(workload, changes, clusterWorkload), clusterFaults, length)
 }
 

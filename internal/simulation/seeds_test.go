@@ -264,7 +264,11 @@ func TestSeeds(t *testing.T) {
 
 func TestClusterSeeds(t *testing.T) {
 	t.Parallel()
-	total := runSeeds(t, "cluster-", generateCluster, *clusterSeedCount, quickClusterSeeds)
+	generate := generateCluster
+	if isQuick() {
+		generate = func(seed uint64) script { return generateClusterOfLength(seed, quickClusterSteps) }
+	}
+	total := runSeeds(t, "cluster-", generate, *clusterSeedCount, quickClusterSeeds)
 	t.Logf("%d failovers, %d acknowledged changes of settings", total.failovers, total.changes)
 	for _, what := range []string{"Remoting responses", "gRPC responses", "transaction checks", "sends during handovers"} {
 		t.Logf("through other nodes: %7d %s", total.forwarded[what], what)
