@@ -134,9 +134,18 @@ PARALLEL_PACKAGES = $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 test:
 	@RAPID_CHECKS=20 $(RUN_TESTS) -parallel $(PARALLEL_TESTS) -p $(PARALLEL_PACKAGES)
 
-# The same tests, with the repetitions and further seeds that `make test` leaves out; see testutil.Thorough.
+# The pattern for -run that selects the tests in the given files.
+tests_in = "^($$(grep -ho '^func Test\w*' $(1) | cut -c6- | paste -sd'|'))$$"
+
+# Adds the repetitions and further seeds that `make test` leaves out; see testutil.Thorough. It runs only the files that have such
+# tests, because the other tests would repeat the work of `make test`. PKG and RUN replace that selection.
+THOROUGH_FILES = ./internal/simulation/seeds_test.go \
+  $(shell grep -rlE --include='*_test.go' 'testutil\.(Rounds|Thorough)|rapid\.Check' .)
+ifeq ($(RUN),)
+test-thorough: TESTED = $(sort $(dir $(THOROUGH_FILES)))
+endif
 test-thorough:
-	@PEREGRINE_TEST_THOROUGH=1 $(RUN_TESTS) -count=1
+	@PEREGRINE_TEST_THOROUGH=1 $(RUN_TESTS) -count=1 $(if $(PKG)$(RUN),,-run $(call tests_in,$(THOROUGH_FILES)))
 
 ci:
 	bash .ci/run
@@ -191,12 +200,11 @@ require-full:
 # profile-guided, which would take two minutes; test-full uses one that is.
 INTEGRATION_FILES = $(shell grep -rlE --include='*_test.go' '^//go:build .*integration' .)
 integration: require-integration quick-build
-	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) \
-	  -run "^($$(grep -ho '^func Test\w*' $(INTEGRATION_FILES) | cut -c6- | paste -sd'|'))$$"
+	@$(WITH_BINARY) $(GOTEST) -tags integration -count=1 $(sort $(dir $(INTEGRATION_FILES))) -run $(call tests_in,$(INTEGRATION_FILES))
 
 # Opens every page of the console in Chromium. test-full also runs the slower tests of node/browser_test.go.
 browser: require-browser
-	@$(GOTEST) -tags full -count=1 -parallel 3 ./node -run "^($$(grep -ho '^func Test\w*' node/browser_pages_test.go | cut -c6- | paste -sd'|'))$$"
+	@$(GOTEST) -tags full -count=1 -parallel 3 ./node -run $(call tests_in,node/browser_pages_test.go)
 
 # Go can crash here with a SIGSEGV inside the race detector, with "synctest bubble" in the first lines of the trace. All timers of
 # a bubble share one context of the detector, and two threads use that context at once if both set a timer that is already due. That

@@ -73,7 +73,8 @@ func Thorough() bool {
 }
 
 // Rounds returns thorough if Thorough is true, and quick otherwise. Tests use it for a number of
-// repetitions or seeds that would make `make test` slow.
+// repetitions or seeds that would make `make test` slow. Call it in the file of the test, because
+// `make test-thorough` selects the test files that call Rounds or Thorough.
 func Rounds[T any](quick, thorough T) T {
 	if Thorough() {
 		return thorough
