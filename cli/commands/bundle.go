@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"net/http"
 	"net/url"
 	"regexp"
@@ -87,12 +86,11 @@ func (b *bundle) parseURL(text string) (*url.URL, error) {
 	if !isHTTP || !namesOnlyHost(u) {
 		return nil, admin.Usagef("invalid --http: expected http://HOST:PORT or https://HOST:PORT")
 	}
-	isLocal := u.Hostname() == "localhost" || net.ParseIP(u.Hostname()).IsLoopback()
 	switch {
 	case b.Security().Credentials.AccessKey == "":
 	case b.contextImplied:
 		return nil, b.errForeignAddress(u.Host)
-	case u.Scheme == "http" && !isLocal:
+	case u.Scheme == "http" && !config.IsLoopback(u.Hostname()):
 		return nil, admin.Usagef("--http would send the password to %s in plain text; use https, or run the command on that machine",
 			u.Host)
 	}

@@ -39,7 +39,7 @@ func (n node) listensOn() (bind, local string) {
 		return n.bind, n.bind
 	case ip.IsLoopback():
 		return n.host, n.host
-	case n.host == "localhost":
+	case config.IsLoopback(n.host):
 		return "127.0.0.1", "127.0.0.1"
 	case strings.Contains(n.host, ":"):
 		return "::", "127.0.0.1"

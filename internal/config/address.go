@@ -205,7 +205,7 @@ func withWarning(a Address, list []Interface) Address {
 	addr, err := netip.ParseAddr(a.Host)
 	owner := ownerOf(addr, list)
 	switch {
-	case a.Host == "localhost" || (err == nil && addr.IsLoopback()):
+	case IsLoopback(a.Host):
 		a.Warning = "remote clients cannot reach a loopback address; set --advertise HOST to serve them"
 	case err == nil && (addr.IsUnspecified() || addr.IsMulticast()):
 		a.Warning = "no client can connect to this address; set --advertise HOST"

@@ -73,6 +73,7 @@ func TestAdvertisedAddress(t *testing.T) {
 			"set by", "bridge docker0"},
 		{"brokerIP1 is loopback", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=127.0.0.1"}, "127.0.0.1", "set by", "loopback"},
 		{"localhost", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=localhost"}, "localhost", "set by", "loopback"},
+		{"capitals", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=LOCALHOST"}, "LOCALHOST", "set by", "loopback"},
 		{"nowhere", machine("10.1.2.3", "", lo, eth), []string{"brokerIP1=0.0.0.0"}, "0.0.0.0", "set by", "no client can connect"},
 		{"advertise", machine("10.1.2.3", "", lo, eth), []string{"--advertise", "mq.example.org:20911"}, "mq.example.org",
 			"set by peregrine.advertise", ""},
