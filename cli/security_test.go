@@ -195,6 +195,38 @@ func TestSecurityAddNamesWhatAMergedFileLacksForGrowth(t *testing.T) {
 	}
 }
 
+func TestSecurityAddGivesABrokerNoSecondSetOfControllers(t *testing.T) {
+	for _, own := range []string{
+		"controllerAddr=c:9878",
+		"controllerAddr=c:9878\ntotalReplicas=1",
+		"enableControllerInNamesrv=true\ncontrollerDLegerGroup=g\ncontrollerDLegerPeers=n0-a:9878\ncontrollerDLegerSelfId=n0",
+	} {
+		dir := initAndMerge(t, "brokerName=broker-a\nbrokerIP1=a\nenableControllerMode=true\n"+own)
+		expectOutput(t, "growth with "+own, run("security add --hosts a,b,c "+dir), "failed: broker-a already has a controller")
+		written, err := filepath.Glob(dir + "/n?/*.conf")
+		testutil.Must(t, err)
+		testutil.Equal(t, "the files after the refusal", strings.Join(written, " "), dir+"/n0/broker.conf")
+		expectOutput(t, "a further name with "+own, run("security add --hosts d --broker-name broker-b "+dir), "peregrine cluster add")
+	}
+}
+
+func TestSecurityAddWritesAMissingReplicaAgain(t *testing.T) {
+	dir := t.TempDir()
+	expectOutput(t, "init", run("security init --hosts a,b,c "+dir), "n2/broker.conf")
+	testutil.Must(t, os.RemoveAll(dir+"/n2"))
+	expectOutput(t, "add", run("security add --hosts a,b,c "+dir), "n2'   # to c")
+}
+
+func TestSecurityInitKeepsALocalNodeOnLoopback(t *testing.T) {
+	for _, host := range []string{"localhost", "LOCALHOST", "127.0.0.1"} {
+		dir := t.TempDir()
+		expectOutput(t, "init for "+host, run("security init --hosts "+host+" "+dir), "n0/broker.conf")
+		text, err := os.ReadFile(dir + "/n0/broker.conf")
+		testutil.Must(t, err)
+		testutil.Contains(t, "the file for "+host, string(text), "\nbindAddress=127.0.0.1\n")
+	}
+}
+
 func TestSecurityRenew(t *testing.T) {
 	dir, other := t.TempDir(), t.TempDir()
 	expectOutput(t, "an empty directory", run("security renew "+dir), "failed: reading the certificate authority")

@@ -244,6 +244,12 @@ func (a *addition) findCluster() error {
 		if a.grows() && first.namesrv == 0 {
 			return fmt.Errorf("each node needs its name server; remove peregrine.namesrvListen=off from %s/broker.conf", first.id)
 		}
+		c := config.Config{ControllerDLegerPeers: first.settings["controllerDLegerPeers"]}
+		peers, _ := c.ControllerPeers() // a list that is invalid counts as too short
+		if len(a.nodes) > max(1, len(peers)) && first.settings["enableControllerMode"] == "true" {
+			return fmt.Errorf("%s already has a controller, and this command would add three other controllers; write the files "+
+				"of the replicas by hand, with the present controller as controllerAddr, and totalReplicas=3", a.brokerName)
+		}
 		return nil
 	}
 	var c config.Config
