@@ -119,7 +119,7 @@ func lastErrors(file string) string {
 	if err != nil {
 		return err.Error()
 	}
-	found := regexp.MustCompile(`(?m)^\S+ \S+ ERROR .*\n.*`).FindAllString(string(text), -1)
+	found := regexp.MustCompile(`(?m)^\S+ \S+ ERROR .*(\n\D.*)?`).FindAllString(string(text), -1)
 	return strings.Join(found[max(0, len(found)-errorsMax):], "\n")
 }
 
