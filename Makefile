@@ -139,7 +139,8 @@ tests_in = "^($$(grep -ho '^func Test\w*' $(1) | cut -c6- | paste -sd'|'))$$"
 
 # Adds the repetitions and further seeds that `make test` leaves out; see testutil.Thorough. It runs only the files that have such
 # tests, because the other tests would repeat the work of `make test`. PKG and RUN replace that selection.
-THOROUGH_FILES = ./internal/simulation/seeds_test.go \
+# In the two packages that are named here, one file chooses the seeds for the tests of other files.
+THOROUGH_FILES = $(wildcard ./internal/simulation/*_test.go ./internal/crashtest/*_test.go) \
   $(shell grep -rlE --include='*_test.go' 'testutil\.(Rounds|Thorough)|rapid\.Check' .)
 ifeq ($(RUN),)
 test-thorough: TESTED = $(sort $(dir $(THOROUGH_FILES)))
