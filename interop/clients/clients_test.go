@@ -86,6 +86,34 @@ func TestConfiguredBodyLimit(t *testing.T) {
 
 func TestMqadmin550(t *testing.T) { mqadminSuite(t, "5.5.0") }
 
+// mqadminInNewJVM runs a command that is safe to repeat, and returns its output. A new JVM loads
+// its classes during its first request, which has a fixed timeout of 3 s. On a busy machine that
+// request can time out, so the command gets three attempts.
+func mqadminInNewJVM(t *testing.T, home, classPath string, arguments []string) string {
+	t.Helper()
+	line := append(interop.ToolsArgs(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...)
+	timeout := regexp.MustCompile(`Remoting(Timeout|Connect)Exception`)
+	for attempt := 1; ; attempt++ {
+		var out strings.Builder
+		logFile := filepath.Join(t.TempDir(), "mqadmin.log")
+		p, err := interop.StartProcess("mqadmin", logFile, interop.Command(home, "java", line...), func(l []byte) {
+			out.Write(l)
+			out.WriteByte('\n')
+		})
+		interop.Must(t, err)
+		if err := p.Wait(interop.ClientMax); err != nil {
+			t.Errorf("mqadmin %v: %v", arguments, err)
+		}
+
+		// mqadmin exits with 0 after a failure, and only its log has the cause.
+		log := interop.LogTail(logFile)
+		t.Logf("mqadmin %v, attempt %d:\n%s", arguments, attempt, log)
+		if attempt == 3 || !timeout.MatchString(log) {
+			return out.String()
+		}
+	}
+}
+
 // mqadminSuite checks mqadmin's output, because the tool exits with 0 after most failures. To save
 // JVM startups, only two commands run in their own process.
 func mqadminSuite(t *testing.T, version string) {
@@ -114,20 +142,7 @@ func mqadminSuite(t *testing.T, version string) {
 	}
 	alone := func(arguments ...string) string {
 		t.Helper()
-		var out strings.Builder
-		line := append(append(interop.ToolsArgs(home, classPath, "org.apache.rocketmq.tools.command.MQAdminStartup"), arguments...),
-			"-n", broker.NameServer())
-		p, err := interop.StartProcess("mqadmin", filepath.Join(home, "alone.log"), interop.Command(home, "java", line...), func(l []byte) {
-			out.Write(l)
-			out.WriteByte('\n')
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := p.Wait(interop.ClientMax); err != nil {
-			t.Errorf("mqadmin %v: %v\n%s", arguments, err, interop.LogTail(p.LogFile))
-		}
-		return out.String()
+		return mqadminInNewJVM(t, home, classPath, append(arguments, "-n", broker.NameServer()))
 	}
 	expect := func(out string, parts ...string) {
 		t.Helper()
