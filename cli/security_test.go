@@ -205,7 +205,7 @@ func TestSecurityAddGivesABrokerNoSecondSetOfControllers(t *testing.T) {
 		expectOutput(t, "growth with "+own, run("security add --hosts a,b,c "+dir), "failed: broker-a already has a controller")
 		written, err := filepath.Glob(dir + "/n?/*.conf")
 		testutil.Must(t, err)
-		testutil.Equal(t, "the files after the refusal", strings.Join(written, " "), dir+"/n0/broker.conf")
+		testutil.Equal(t, "the files after the rejection", strings.Join(written, " "), dir+"/n0/broker.conf")
 		expectOutput(t, "a further name with "+own, run("security add --hosts d --broker-name broker-b "+dir), "peregrine cluster add")
 	}
 }
