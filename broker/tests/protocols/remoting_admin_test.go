@@ -8,6 +8,7 @@ import (
 	"time"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -191,4 +192,43 @@ func TestMembersThatJoinAndLeaveTogetherCloseNoConnection(t *testing.T) {
 		}
 		testutil.Equal(t, "responses that a full mailbox has dropped", b.Stats().Network.MailDropped, 0)
 	})
+}
+
+// A send is acknowledged before its queue has a file. A tool that asks next must count the message,
+// unless the disk has stalled.
+func TestStatisticsCountAMessageThatWasJustAcknowledged(t *testing.T) {
+	for _, request := range []struct {
+		code   wire.RequestCode
+		header func(topic string) any
+		field  string
+	}{
+		{wire.RequestGetTopicStatsInfo, func(topic string) any { return wire.TopicRequestHeader{Topic: topic} }, "maxOffset"},
+		{wire.RequestGetConsumeStats, func(topic string) any {
+			return wire.GetConsumeStatsRequestHeader{ConsumerGroup: "G", Topic: topic}
+		}, "brokerOffset"},
+	} {
+		InVirtualTime(t, func(t *testing.T) {
+			fsys := faultfs.New()
+			// A checkpoint would wait for the mutex of the stalled queue, which stops virtual time.
+			b := Start(t, OnDiskAt(fsys, "store"), With("flushIntervalConsumeQueue=60000"))
+			c := Dial(t, b.Addr, wire.EncodingBinary)
+			c.CreateTopic("T", 1)
+			c.CreateTopic("Idle", 1)
+			expect := func(topic string, end int, wait time.Duration) {
+				t.Helper()
+				began := time.Now()
+				body := c.MustCall(request.code, request.header(topic), "").Body
+				testutil.Contains(t, "the statistics of "+topic, string(body), fmt.Sprintf(`"%s":%d`, request.field, end))
+				testutil.Equal(t, "the wait for "+topic, time.Since(began).Round(100*time.Millisecond), wait)
+			}
+			gate := NewGate(t)
+			fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/0/*", Gate: gate})
+			c.MustSend(SendHeader("T", 0, ""), []byte("x"))
+
+			expect("Idle", 0, 0)
+			expect("T", 0, time.Second)
+			time.AfterFunc(300*time.Millisecond, gate.Open)
+			expect("T", 1, 300*time.Millisecond)
+		})
+	}
 }

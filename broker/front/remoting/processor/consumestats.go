@@ -4,6 +4,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"peregrine/broker/monitor"
 	"peregrine/broker/stats"
@@ -40,6 +41,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 	if h.Scheduled {
 		body.Scheduled = new(s.Redelivery.CountScheduled(h.ConsumerGroup))
 	}
+	deadline := time.Now().Add(statsWaitMax)
 	seen := make(map[string]bool)
 	for name := range list {
 		if seen[name] || s.Topics.Find(name) == nil || r.hides(h.ConsumerGroup, name) {
@@ -56,6 +58,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > responseQueuesMax() {
 				return failure(wire.ResponseSystemError, "too many queues for one response; query each topic separately")
 			}
+			s.awaitQueues(name, deadline)
 			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, progress)
 		}
 	}

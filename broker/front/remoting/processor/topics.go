@@ -159,6 +159,20 @@ func (s *service) systemTopics(*Request) wire.Reply {
 	return success(nil, wire.EncodeBody(wire.TopicList{TopicList: s.Topics.SystemNames()}))
 }
 
+// statsWaitMax is how long a request for statistics waits for dispatch. It is well below the
+// timeouts of tools, so that a broker with a stalled disk can still be examined.
+const statsWaitMax = time.Second
+
+// awaitQueues waits until the queues of a topic have its acknowledged messages. A send is
+// acknowledged before dispatch, which can take long if it must create a queue's file. A tool that
+// runs right after the send would otherwise report an empty topic, or too small a lag.
+func (s *service) awaitQueues(topic string, deadline time.Time) {
+	isBehind := func(q *store.Queue) bool { return q.Max() < q.Next() }
+	if slices.ContainsFunc(s.Store.QueuesOf(topic), isBehind) {
+		_ = s.Engine.WaitDispatched(s.Store.Confirmed(), deadline) // after a timeout, report what consumers can read
+	}
+}
+
 // topicStats serves GET_TOPIC_STATS_INFO (202).
 func (s *service) topicStats(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	topic := s.Topics.Find(h.Topic)
@@ -169,6 +183,7 @@ func (s *service) topicStats(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	if isTooWide(config) {
 		return tooWide
 	}
+	s.awaitQueues(h.Topic, time.Now().Add(statsWaitMax))
 	body := wire.TopicStatsTable{OffsetTable: map[wire.MessageQueue]wire.TopicOffset{}, TopicPutTPS: s.putTPS(h.Topic)}
 	for id := range min(max(config.ReadQueueNums, config.WriteQueueNums), topics.QueueNumsMax) {
 		var o wire.TopicOffset
