@@ -222,6 +222,7 @@ var statistics = []string{"TOPIC_PUT_NUMS {t}", "TOPIC_PUT_SIZE {t}", "TOPIC_PUT
 
 // samples waits until the statistics include the traffic so far, and records them.
 func (o *operator) samples() error {
+	var previous map[string]string
 	return interop.Retry(samplesWait, func() error {
 		o.counted = map[string]string{}
 		for _, line := range statistics {
@@ -247,6 +248,13 @@ func (o *operator) samples() error {
 			if got := o.counted[line]; got != fmt.Sprint(want) {
 				return fmt.Errorf("%s: %s, want %d", line, got, want)
 			}
+		}
+
+		// Apache samples each statistic separately, so the sizes can lag behind the counts.
+		if !maps.Equal(previous, o.counted) {
+			previous = o.counted
+			time.Sleep(time.Second)
+			return fmt.Errorf("the statistics are still changing: %v", o.counted)
 		}
 		return nil
 	})
