@@ -206,6 +206,9 @@ func TestStatisticsCountAMessageThatWasJustAcknowledged(t *testing.T) {
 		{wire.RequestGetConsumeStats, func(topic string) any {
 			return wire.GetConsumeStatsRequestHeader{ConsumerGroup: "G", Topic: topic}
 		}, "brokerOffset"},
+		{wire.RequestGetBrokerConsumeStats, func(topic string) any {
+			return wire.GetBrokerConsumeStatsRequestHeader{IsOrder: topic == "Idle"} // IsOrder leaves T out
+		}, "brokerOffset"},
 	} {
 		InVirtualTime(t, func(t *testing.T) {
 			fsys := faultfs.New()
@@ -213,7 +216,11 @@ func TestStatisticsCountAMessageThatWasJustAcknowledged(t *testing.T) {
 			b := Start(t, OnDiskAt(fsys, "store"), With("flushIntervalConsumeQueue=60000"))
 			c := Dial(t, b.Addr, wire.EncodingBinary)
 			c.CreateTopic("T", 1)
-			c.CreateTopic("Idle", 1)
+			b.UpdateTopic(wire.TopicConfig{TopicName: "Idle", ReadQueueNums: 1, WriteQueueNums: 1, Perm: 6, Order: true}, "")
+			c.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, `{"groupName":"G"}`)
+			for _, topic := range []string{"T", "Idle"} {
+				c.MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: topic}, "")
+			}
 			expect := func(topic string, end int, wait time.Duration) {
 				t.Helper()
 				began := time.Now()

@@ -49,7 +49,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 		}
 		seen[name] = true
 		topic := s.shownTo(h.ConsumerGroup, name)
-		if h.Deliverable && topic == nil && s.holdsRetriesOf(h.ConsumerGroup, name) {
+		if h.Deliverable && topic == nil && s.holdsRetriesOf(h.ConsumerGroup, name, deadline) {
 			// shownTo has hidden the topic because no member subscribes to it. Show it anyway: it
 			// holds this group's retries, whatever the members read now.
 			topic = s.Topics.Find(name)
@@ -58,8 +58,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 			if len(body.OffsetTable)+int(topic.Config().ReadQueueNums) > responseQueuesMax() {
 				return failure(wire.ResponseSystemError, "too many queues for one response; query each topic separately")
 			}
-			s.awaitQueues(name, deadline)
-			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, progress)
+			s.addConsumeStats(&body, h.ConsumerGroup, topic, topic.Config().ReadQueueNums, progress, deadline)
 		}
 	}
 	return success(nil, wire.EncodeBody(body))
@@ -67,7 +66,7 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 
 // holdsRetriesOf reports whether a topic is the group's retry topic for pulls, or one for
 // POP in which retries wait.
-func (s *service) holdsRetriesOf(group, name string) bool {
+func (s *service) holdsRetriesOf(group, name string, deadline time.Time) bool {
 	if _, retry := wire.PopBaseTopic(group, name); retry == 0 {
 		return name == wire.RetryPrefix+group
 	}
@@ -76,7 +75,7 @@ func (s *service) holdsRetriesOf(group, name string) bool {
 		return false
 	}
 	stats := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-	s.addConsumeStats(&stats, group, topic, topic.Config().ReadQueueNums, s.Monitor.QueueProgress)
+	s.addConsumeStats(&stats, group, topic, topic.Config().ReadQueueNums, s.Monitor.QueueProgress, deadline)
 	for _, queue := range stats.OffsetTable {
 		if queue.ConsumerOffset < queue.BrokerOffset {
 			return true
@@ -108,7 +107,9 @@ func (s *service) shownTo(group, topic string) *topics.Topic {
 // progressFunc is Monitor.QueueProgress or Monitor.RecordedProgress.
 type progressFunc func(group string, topic *topics.Topic, id message.QueueID) monitor.QueueProgress
 
-func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *topics.Topic, queues int32, progress progressFunc) {
+func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *topics.Topic, queues int32, progress progressFunc,
+	deadline time.Time) {
+	s.awaitQueues(topic.Name(), deadline)
 	for id := range min(queues, topics.QueueNumsMax) {
 		p := progress(group, topic, message.QueueID(id))
 		// Tools compute the lag and the number in flight by subtracting these offsets. POP
@@ -145,6 +146,7 @@ func (s *service) brokerConsumeStats(_ *Request, h wire.GetBrokerConsumeStatsReq
 	body := wire.ConsumeStatsList{BrokerAddr: s.Addr(), ConsumeStatsList: []map[string][]wire.ConsumeStats{}}
 	groups, _, _ := s.Groups.Snapshot()
 	left := responseQueuesMax()
+	deadline := time.Now().Add(statsWaitMax)
 	for _, group := range groups {
 		list := []wire.ConsumeStats{}
 		for _, name := range s.Offsets.TopicsOf(group.Name()) {
@@ -156,7 +158,7 @@ func (s *service) brokerConsumeStats(_ *Request, h wire.GetBrokerConsumeStatsReq
 				return tooWide
 			}
 			one := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, s.Monitor.RecordedProgress)
+			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, s.Monitor.RecordedProgress, deadline)
 			for queue, o := range one.OffsetTable {
 				o.PullOffset = 0
 				one.OffsetTable[queue] = o
