@@ -9,6 +9,7 @@ import (
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -96,6 +97,7 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 			if c.settings == nil {
 				client.MustSend(SendHeader("Refused", 0, ""), []byte("x"))
 			}
+			b.Settle() // the faults are meant for the log, and would also hit a queue that has no file yet
 			c.provoke(b, fsys)
 			body := make([]byte, 100<<10)
 			var remark string
@@ -139,6 +141,48 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 		if !negative.MatchString(text) {
 			t.Errorf("%s would not be noticed", text)
 		}
+	}
+}
+
+// A queue that cannot be written holds dispatch back. Once the store knows of a failure, the
+// rejection of a send must name the failure. With "system busy", the operator would look for load,
+// and a 4.9 producer would not try another broker.
+func TestDispatchLagDoesNotHideAFailedDisk(t *testing.T) {
+	const queue = "*/consumequeue/T/1/*"
+	for _, c := range []struct {
+		name  string
+		fault faultfs.Fault
+		after time.Duration // when the store knows of the failure
+		names string
+	}{
+		{"no file can be created", faultfs.Fault{Op: faultfs.OpOpen, Path: "0*", Err: syscall.EROFS}, time.Second, "store/commitlog/0"},
+		{"a queue fails", faultfs.Fault{Op: faultfs.OpWrite, Path: queue, Err: syscall.EIO}, time.Minute, "queue 1 of topic T"},
+		{"a queue has no space", faultfs.Fault{Op: faultfs.OpWrite, Path: queue, Err: syscall.ENOSPC}, time.Minute, "queue 1 of topic T"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			InVirtualTime(t, func(t *testing.T) {
+				fsys := faultfs.New()
+				b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "peregrine.dispatchLagMaxMs=100"))
+				client := Dial(t, b.Addr, wire.EncodingBinary)
+				client.CreateTopic("T", 2)
+				client.MustSend(SendHeader("T", 0, ""), []byte("x"))
+				time.Sleep(time.Second)
+
+				fsys.Inject(c.fault)
+				client.MustSend(SendHeader("T", 1, ""), make([]byte, 600<<10))
+				client.MustSend(SendHeader("T", 1, ""), make([]byte, 600<<10)) // begins the log's next file
+				testutil.Eventually(t, "a rejection", func() bool {
+					return wire.ResponseCode(client.Send(SendHeader("T", 0, ""), []byte("x")).Code) != wire.ResponseSuccess
+				})
+				time.Sleep(c.after)
+
+				client = Dial(t, b.Addr, wire.EncodingBinary)
+				response := client.Send(SendHeader("T", 0, ""), []byte("x"))
+				testutil.Equal(t, "the code", wire.ResponseCode(response.Code), wire.ResponseServiceNotAvailable)
+				testutil.Contains(t, "the remark", string(response.Remark), c.names)
+				testutil.Contains(t, "the remark", string(response.Remark), c.fault.Err.Error())
+			})
+		})
 	}
 }
 

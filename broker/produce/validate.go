@@ -149,14 +149,23 @@ func batchTooMany(limit int) *wire.Error {
 	return wire.NewError(wire.ResponseMessageIllegal, fmt.Sprintf("the batch has more than %d messages", limit))
 }
 
-// checkAvailable rejects sends during shutdown and overload.
+// checkAvailable rejects sends during shutdown and overload. A disk that has failed also makes
+// dispatch or the flusher lag. The rejection then names the failure, because with "system busy"
+// the operator would look for load.
 //
 // hot: 0 allocs on success, a few atomic loads.
 func (s *Service) checkAvailable() *wire.Error {
 	if err := s.rejection.Load(); err != nil {
 		return err
 	}
-	return s.checkLag()
+	busy := s.checkLag()
+	if busy == nil {
+		return nil
+	}
+	if err := s.store.Health(); err != nil {
+		return StoreError(err)
+	}
+	return busy
 }
 
 // checkLag rejects appends while the dispatcher or the flusher lags too far. The front end slows
