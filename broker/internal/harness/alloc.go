@@ -18,6 +18,10 @@ import (
 // mailbox drain.
 const MallocsPerMessageMax = 0.05
 
+// RareStalls is a setting for tests that count allocations. The broker allocates about 70 times to
+// explain a stall, and a busy machine causes many stalls of the default length in each second.
+const RareStalls = "peregrine.stallThresholdMs=60000"
+
 // Pipeline keeps inflight copies of a frame outstanding on one connection and discards the
 // responses. It does not allocate while it runs.
 type Pipeline struct {

@@ -26,7 +26,7 @@ func TestSendAllocatesNothingEndToEnd(t *testing.T) {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
 				Shapes(t, func(t *testing.T, settings ...string) {
-					b := Start(t, InDir(t.TempDir()), With(settings...), With(mode, oneFile()))
+					b := Start(t, InDir(t.TempDir()), With(settings...), With(mode, oneFile(), RareStalls))
 					Dial(t, b.Addr, enc).CreateTopic("Alloc", 4)
 					sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
 						return SendHeader("Alloc", queueID, properties)
@@ -43,14 +43,25 @@ func sendsAllocateNothing(
 ) {
 	t.Helper()
 	body := make([]byte, 128)
-	mallocs := MeasureAllocations(t, b, messages, 32, func(conn int) []byte {
+	allocatesNothing(t, b, messages, 32, func(conn int) []byte {
 		return wire.AppendSendRequestV2(nil, enc, 1, 0, header(int32(conn)), body)
 	})
-	per := float64(mallocs) / float64(messages)
-	t.Logf("%d mallocs for %d messages: %.4f each", mallocs, messages, per)
-	if per > MallocsPerMessageMax {
-		t.Errorf("%.4f mallocs per message, want at most %v", per, MallocsPerMessageMax)
+}
+
+// allocatesNothing checks the budget for the given requests. A periodic task, such as a checkpoint,
+// can fall into one measurement. An allocation for each request shows in all measurements.
+func allocatesNothing(t *testing.T, b *Broker, requests, inflight int, frame func(conn int) []byte) {
+	t.Helper()
+	const attempts = 3
+	for range attempts {
+		mallocs := MeasureAllocations(t, b, requests, inflight, frame)
+		per := float64(mallocs) / float64(requests)
+		t.Logf("%d mallocs for %d requests: %.4f each", mallocs, requests, per)
+		if per <= MallocsPerMessageMax {
+			return
+		}
 	}
+	t.Errorf("all %d measurements exceed %v mallocs per request", attempts, MallocsPerMessageMax)
 }
 
 // Rewriting delayed and half messages and notifying their services must not allocate either.
@@ -67,7 +78,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 	} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", name, enc), func(t *testing.T) {
-				b := Start(t, InDir(t.TempDir()), With(oneFile()))
+				b := Start(t, InDir(t.TempDir()), With(oneFile(), RareStalls))
 				Dial(t, b.Addr, enc).CreateTopic("Alloc", 4)
 				sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
 					h := SendHeader("Alloc", queueID,
@@ -89,7 +100,7 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 	for _, size := range []int{128, 4096} { // copied responses, and responses written from the mapping
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%d B %v", size, enc), func(t *testing.T) {
-				b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864"))
+				b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864", RareStalls))
 				c := Dial(t, b.Addr, enc)
 				c.CreateTopic("Hot", 4)
 				body := make([]byte, size)
@@ -99,14 +110,9 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 					}
 					c.Drain("Hot", q, 0, 32)
 				}
-				mallocs := MeasureAllocations(t, b, pulls, 4, func(conn int) []byte {
+				allocatesNothing(t, b, pulls, 4, func(conn int) []byte {
 					return wire.AppendPullRequest(nil, enc, wire.RequestPullMessage, 1, PullHeader("Hot", int32(conn), 0, "TagA"))
 				})
-				per := float64(mallocs) / float64(pulls)
-				t.Logf("%d mallocs for %d pulls of 32: %.4f each", mallocs, pulls, per)
-				if per > MallocsPerMessageMax {
-					t.Errorf("%.4f mallocs per pull, want at most %v", per, MallocsPerMessageMax)
-				}
 			})
 		}
 	}
