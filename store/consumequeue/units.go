@@ -286,7 +286,7 @@ func (q *Queue) write(first message.QueueOffset, units []format.Unit, count int)
 func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 	open, err := q.openToWrite(key)
 	if err != nil {
-		return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, q.path(key), err)
+		return q.writeError(key, err)
 	}
 	_, err = open.File.WriteAt(p, at)
 	q.table.fdCache.Release(open)
@@ -297,6 +297,12 @@ func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 		// The descriptor that remembers the error may be closed before the next Flush.
 		q.table.lostWrites.Store(&err)
 	}
+	return q.writeError(key, err)
+}
+
+// writeError tells a full disk from other failures. A full disk can also show when a file or its
+// directory is created.
+func (q *Queue) writeError(key base.FileKey, err error) error {
 	if sysio.IsNoSpace(err) {
 		return base.DiskFull(q.table.fsys, q.path(key), q.table.set.Current().Reject, err)
 	}
