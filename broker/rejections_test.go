@@ -144,46 +144,70 @@ func TestRejectionsStateTheirCause(t *testing.T) {
 	}
 }
 
-// A queue that cannot be written holds dispatch back. Once the store knows of a failure, the
-// rejection of a send must name the failure. With "system busy", the operator would look for load,
-// and a 4.9 producer would not try another broker.
+// A queue that cannot be written holds dispatch back, and the rejection of a send must name that
+// failure. With "system busy", the operator would look for load, and a 4.9 producer would not try
+// another broker.
 func TestDispatchLagDoesNotHideAFailedDisk(t *testing.T) {
 	const queue = "*/consumequeue/T/1/*"
 	for _, c := range []struct {
 		name  string
 		fault faultfs.Fault
-		after time.Duration // when the store knows of the failure
-		names string
+		cause string
 	}{
-		{"no file can be created", faultfs.Fault{Op: faultfs.OpOpen, Path: "0*", Err: syscall.EROFS}, time.Second, "store/commitlog/0"},
-		{"a queue fails", faultfs.Fault{Op: faultfs.OpWrite, Path: queue, Err: syscall.EIO}, time.Minute, "queue 1 of topic T"},
-		{"a queue has no space", faultfs.Fault{Op: faultfs.OpWrite, Path: queue, Err: syscall.ENOSPC}, time.Minute, "queue 1 of topic T"},
+		{"a queue's file cannot be created", faultfs.Fault{Op: faultfs.OpOpen, Path: queue, Err: syscall.EROFS}, "write failed"},
+		{"a queue fails", faultfs.Fault{Op: faultfs.OpWrite, Path: queue, Err: syscall.EIO}, "write failed"},
+		{"a queue has no space", faultfs.Fault{Op: faultfs.OpWrite, Path: queue, Err: syscall.ENOSPC}, "disk full"},
+		{"a queue's file has no inode", faultfs.Fault{Op: faultfs.OpOpen, Path: queue, Err: syscall.ENOSPC}, "disk full"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			InVirtualTime(t, func(t *testing.T) {
 				fsys := faultfs.New()
-				b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "peregrine.dispatchLagMaxMs=100"))
-				client := Dial(t, b.Addr, wire.EncodingBinary)
-				client.CreateTopic("T", 2)
-				client.MustSend(SendHeader("T", 0, ""), []byte("x"))
-				time.Sleep(time.Second)
-
 				fsys.Inject(c.fault)
-				client.MustSend(SendHeader("T", 1, ""), make([]byte, 600<<10))
-				client.MustSend(SendHeader("T", 1, ""), make([]byte, 600<<10)) // begins the log's next file
-				testutil.Eventually(t, "a rejection", func() bool {
-					return wire.ResponseCode(client.Send(SendHeader("T", 0, ""), []byte("x")).Code) != wire.ResponseSuccess
-				})
-				time.Sleep(c.after)
-
-				client = Dial(t, b.Addr, wire.EncodingBinary)
-				response := client.Send(SendHeader("T", 0, ""), []byte("x"))
-				testutil.Equal(t, "the code", wire.ResponseCode(response.Code), wire.ResponseServiceNotAvailable)
-				testutil.Contains(t, "the remark", string(response.Remark), c.names)
-				testutil.Contains(t, "the remark", string(response.Remark), c.fault.Err.Error())
+				b := startWithBlockedQueue(t, fsys)
+				for _, wait := range []time.Duration{0, time.Minute} { // dispatch retries for 30 s before it reports the failure
+					time.Sleep(wait)
+					response := b.Connect().Send(SendHeader("T", 0, ""), []byte("x"))
+					testutil.Equal(t, "the code", wire.ResponseCode(response.Code), wire.ResponseServiceNotAvailable)
+					for _, part := range []string{c.cause, "store/consumequeue/T/1/0", c.fault.Err.Error()} {
+						testutil.Contains(t, "the remark", string(response.Remark), part)
+					}
+				}
 			})
 		})
 	}
+}
+
+func TestLagIsNotBlamedOnAWriteThatHasSucceededSince(t *testing.T) {
+	InVirtualTime(t, func(t *testing.T) {
+		fsys := faultfs.New()
+		lift := fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/1/*", Err: syscall.EIO})
+		b := startWithBlockedQueue(t, fsys)
+		lift()
+		b.Settle()
+
+		gate := NewGate(t)
+		fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/2/*", Gate: gate})
+		testutil.Equal(t, "the code", sendUntilRejected(t, b.Connect(), 2), wire.ResponseSystemBusy)
+		gate.Open()
+	})
+}
+
+// startWithBlockedQueue starts a broker, and makes it reject sends because of a fault of queue 1.
+func startWithBlockedQueue(t *testing.T, fsys *faultfs.FS) *Broker {
+	// A checkpoint would wait for the mutex of a stalled queue, which stops virtual time.
+	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "peregrine.dispatchLagMaxMs=100", "flushIntervalConsumeQueue=60000"))
+	client := b.Connect()
+	client.CreateTopic("T", 3)
+	testutil.Equal(t, "the first rejection", sendUntilRejected(t, client, 1), wire.ResponseServiceNotAvailable)
+	return b
+}
+
+func sendUntilRejected(t *testing.T, client *Client, queueID int32) (code wire.ResponseCode) {
+	testutil.Eventually(t, "a rejection", func() bool {
+		code = wire.ResponseCode(client.Send(SendHeader("T", queueID, ""), []byte("x")).Code)
+		return code != wire.ResponseSuccess
+	})
+	return code
 }
 
 // A send to a broker-only topic is rejected and does not create it. That matters for

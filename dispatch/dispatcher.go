@@ -219,6 +219,17 @@ func (d *Dispatcher) CaughtUp(target message.PhyOffset, deadline time.Time) erro
 // hot: one atomic load.
 func (d *Dispatcher) Err() error { return d.alarm.err() }
 
+// RetriedError returns the *QueueError of a write that is being retried, or nil. Err reports such
+// a write only after retryTimeMax.
+func (d *Dispatcher) RetriedError() error {
+	for _, s := range d.shards {
+		if failure := s.failure.Load(); failure != nil {
+			return failure
+		}
+	}
+	return nil
+}
+
 // Stop drains the confirmed records until the deadline and stops the dispatcher. The shutdown is
 // clean only if it returns true.
 func (d *Dispatcher) Stop(deadline time.Time) (drained bool) {

@@ -39,8 +39,8 @@ func (e *RecordError) Error() string {
 // Unwrap returns ErrBadRecord and the cause.
 func (e *RecordError) Unwrap() []error { return []error{ErrBadRecord, e.Cause} }
 
-// QueueError reports that writes to a queue have failed for retryTimeMax. It is permanent unless
-// the disk is full, in which case the retries continue.
+// QueueError reports that writes to a queue fail. After retryTimeMax it is permanent, unless the
+// disk is full, in which case the retries continue.
 type QueueError struct {
 	Topic   string
 	QueueID message.QueueID

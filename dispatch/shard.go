@@ -3,6 +3,7 @@ package dispatch
 import (
 	"errors"
 	"iter"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -16,6 +17,7 @@ type shard struct {
 	in      chan *batch // capacity batchesPerShard; closed by the reader when it ends
 	free    chan *batch // capacity batchesPerShard; empty ones
 	scratch []store.Unit
+	failure atomic.Pointer[QueueError] // of the write that is being retried, or nil
 }
 
 func newShard(d *Dispatcher, index int) *shard {
@@ -116,11 +118,13 @@ func (s *shard) retry(g *group, run []store.Unit, err error) bool {
 	since := time.Now()
 	pause := retryPauseMin
 	raised := false
+	defer s.failure.Store(nil)
 	for {
+		failure := &QueueError{Topic: topic, QueueID: id, First: g.first, Cause: err}
+		s.failure.Store(failure)
 		full := diskFull(err)
 		waitsForSpace := full && raised
 		if isPermanent(err) || (time.Since(since) >= retryTimeMax && !waitsForSpace) {
-			failure := &QueueError{Topic: topic, QueueID: id, First: g.first, Cause: err}
 			if !full {
 				d.fail(failure)
 				d.abort()

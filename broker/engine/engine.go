@@ -322,6 +322,12 @@ func (e *Engine) DispatchLag() int64 { return max(0, int64(e.store.Confirmed()-e
 // hot: atomic loads, and the clock while there is a backlog.
 func (e *Engine) DispatchBacklog() int64 { return e.stages.Load().dispatcher.Backlog() }
 
+// DiskError returns the failure of the disk that can explain a lag of dispatch or of the flusher,
+// or nil.
+func (e *Engine) DiskError() error {
+	return cmp.Or(e.store.Health(), e.stages.Load().dispatcher.RetriedError())
+}
+
 // Unflushed returns the number of bytes that are written but not yet synced, and their limit.
 //
 // hot: atomic loads only.

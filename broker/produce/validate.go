@@ -162,7 +162,7 @@ func (s *Service) checkAvailable() *wire.Error {
 	if busy == nil {
 		return nil
 	}
-	if err := s.store.Health(); err != nil {
+	if err := s.engine.DiskError(); err != nil {
 		return StoreError(err)
 	}
 	return busy
