@@ -48,20 +48,15 @@ func sendsAllocateNothing(
 	})
 }
 
-// allocatesNothing checks the budget for the given requests. A periodic task, such as a checkpoint,
-// can fall into one measurement. An allocation for each request shows in all measurements.
+// allocatesNothing checks the budget for the given requests.
 func allocatesNothing(t *testing.T, b *Broker, requests, inflight int, frame func(conn int) []byte) {
 	t.Helper()
-	const attempts = 3
-	for range attempts {
-		mallocs := MeasureAllocations(t, b, requests, inflight, frame)
-		per := float64(mallocs) / float64(requests)
-		t.Logf("%d mallocs for %d requests: %.4f each", mallocs, requests, per)
-		if per <= MallocsPerMessageMax {
-			return
-		}
+	mallocs := MeasureAllocations(t, b, requests, inflight, frame)
+	per := float64(mallocs) / float64(requests)
+	t.Logf("%d mallocs for %d requests: %.4f each", mallocs, requests, per)
+	if per > MallocsPerMessageMax {
+		t.Errorf("%.4f mallocs per request, want at most %v", per, MallocsPerMessageMax)
 	}
-	t.Errorf("all %d measurements exceed %v mallocs per request", attempts, MallocsPerMessageMax)
 }
 
 // Rewriting delayed and half messages and notifying their services must not allocate either.
