@@ -1,10 +1,7 @@
 package commitlog
 
 import (
-	"fmt"
-
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
@@ -114,10 +111,7 @@ func (l *CommitLog) writeAt(p []byte, phy message.PhyOffset) error {
 		return base.ErrNotReady
 	}
 	if _, err := v.file.WriteAt(p, int64(phy-l.cur.start)); err != nil {
-		if sysio.IsNoSpace(err) {
-			return base.DiskFull(l.fsys, l.cur.path, l.set.Current().Reject, err)
-		}
-		return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, l.cur.path, err)
+		return base.WriteError(l.fsys, l.cur.path, l.set.Current().Reject, err)
 	}
 	return nil
 }

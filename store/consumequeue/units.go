@@ -300,13 +300,8 @@ func (q *Queue) writeTo(key base.FileKey, at int64, p []byte) error {
 	return q.writeError(key, err)
 }
 
-// writeError tells a full disk from other failures. A full disk can also show when a file or its
-// directory is created.
 func (q *Queue) writeError(key base.FileKey, err error) error {
-	if sysio.IsNoSpace(err) {
-		return base.DiskFull(q.table.fsys, q.path(key), q.table.set.Current().Reject, err)
-	}
-	return fmt.Errorf("%w: %s: %w", base.ErrWriteFailed, q.path(key), err)
+	return base.WriteError(q.table.fsys, q.path(key), q.table.set.Current().Reject, err)
 }
 
 // openToWrite acquires a file and ensures that it exists at full length. The caller releases it.

@@ -1,6 +1,7 @@
 package base
 
 import (
+	"fmt"
 	"path/filepath"
 
 	"peregrine/internal/sysio"
@@ -61,6 +62,15 @@ func DiskFull(fsys sysio.FS, path string, limit DiskLimit, cause error) *DiskFul
 		full.Free = u.Usable
 	}
 	return full
+}
+
+// WriteError wraps the error of a write to path, or of creating that file. The result matches
+// ErrDiskFull if there was no space, and otherwise ErrWriteFailed.
+func WriteError(fsys sysio.FS, path string, limit DiskLimit, cause error) error {
+	if sysio.IsNoSpace(cause) {
+		return DiskFull(fsys, path, limit, cause)
+	}
+	return fmt.Errorf("%w: %s: %w", ErrWriteFailed, path, cause)
 }
 
 // FolioBytes is the largest unit of the page cache. A write fault needs disk blocks for its whole
