@@ -4,6 +4,7 @@ package interop
 
 import (
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"strings"
@@ -27,9 +28,12 @@ type MeasuredBroker struct {
 	HasACL bool
 }
 
-// StartMeasured starts a broker for a measurement, with the given keys of broker.conf.
-func StartMeasured(t *testing.T, settings map[string]string) *MeasuredBroker {
+// StartMeasured starts a broker for a measurement, with the given keys of broker.conf. Unless they
+// say otherwise it has ASYNC_FLUSH, so that the disk's latency does not hide the cost of a feature.
+func StartMeasured(t *testing.T, keys map[string]string) *MeasuredBroker {
 	binary := PeregrineBinary(t)
+	settings := map[string]string{"flushDiskType": "ASYNC_FLUSH"}
+	maps.Copy(settings, keys)
 	p, err := StartPeregrine(PeregrineOptions{Binary: binary, Dir: t.TempDir(), Settings: settings})
 	if err != nil {
 		t.Fatal(err)

@@ -32,7 +32,7 @@ func (r *replica) Start() error                     { return errors.ErrUnsupport
 // replicaSettings make a send wait for all three replicas, which is peregrine's default.
 func (s *side) replicaSettings(nameServers string) map[string]string {
 	settings := map[string]string{"brokerName": brokerName, "enableControllerMode": "true", "allAckInSyncStateSet": "true",
-		"brokerIP2": interop.Loopback, "namesrvAddr": nameServers}
+		"brokerIP2": interop.Loopback, "namesrvAddr": nameServers, "flushDiskType": s.setup.flushMode()}
 	maps.Copy(settings, s.settings)
 	return settings
 }

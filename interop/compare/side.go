@@ -93,20 +93,26 @@ func (s *side) createDir(o *options, setup setup) error {
 // settings returns the keys of broker.conf.
 func (setup setup) settings() map[string]string {
 	settings := map[string]string{}
-	if setup.isOnVolume() {
+	switch {
+	case setup.isOnVolume():
 		settings = volumeSettings()
-	}
-	if setup == syncFlush || setup == volumeSync {
-		settings["flushDiskType"] = "SYNC_FLUSH"
-	}
-	if setup == secured {
+	case setup == secured:
 		settings = securedSettings()
-	}
-	if setup == paired {
+	case setup == paired:
 		settings = map[string]string{"brokerRole": "SYNC_MASTER", "inSyncReplicas": "2", "totalReplicas": "2", "brokerName": "broker-a",
 			"brokerIP2": "127.0.0.1"}
 	}
+	settings["flushDiskType"] = setup.flushMode()
 	return settings
+}
+
+// flushMode returns the flushDiskType of every broker of the setup. Each broker must be given that
+// key, because Apache RocketMQ, peregrine and its older releases have different defaults.
+func (setup setup) flushMode() string {
+	if setup == syncFlush || setup == volumeSync {
+		return "SYNC_FLUSH"
+	}
+	return "ASYNC_FLUSH"
 }
 
 // loopSettings choose the number of peregrine's event loops; 0 is its default. Apache ignores them.
@@ -153,7 +159,7 @@ func (s *side) startSlave(ctx context.Context, start func(dir string, settings m
 		return err
 	}
 	s.slave, err = start(dir, map[string]string{"brokerRole": "SLAVE", "brokerId": "1", "brokerName": "broker-a",
-		"namesrvAddr": s.NameServer()})
+		"namesrvAddr": s.NameServer(), "flushDiskType": s.setup.flushMode()})
 	if err != nil {
 		return err
 	}
