@@ -393,7 +393,7 @@ func (k *calculation) table() table.Writer {
 	t := newTable("calculated", "", "")
 	row := func(name, value, note string) { t.AppendRow(table.Row{name, value, note}) }
 	row("queue and index", fmt.Sprintf("%.0f bytes per message", k.QueueBytes+k.IndexBytes), "from the keys and the broker's settings")
-	row("disk throughput", bytesText(k.DiskRate)+"/s", "twice that with SYNC_FLUSH")
+	row("disk throughput", bytesText(k.DiskRate)+"/s", "up to twice that with SYNC_FLUSH, the default")
 	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9), "at "+grouped(int64(k.AverageRate))+" messages/s (--plan-rate)")
 	if k.DiskBytes > 0 {
 		row("disk fills in", digits3(k.DiskDays)+" days", bytesText(k.DiskFreeBytes)+" free (--disk); "+k.diskRule)

@@ -70,7 +70,7 @@ func TestDelayedMessagesInApacheDirectories(t *testing.T) {
 				testutil.Eventually(t, "delivery", func() bool {
 					return b.Parts().Delays.Stats().Levels[17].Pending()+b.Parts().Delays.Stats().Levels[16].Pending() == 0
 				})
-				if err := b.Parts().Engine.WaitDispatched(b.Store.Confirmed(), time.Now().Add(WaitMax)); err != nil {
+				if err := b.Parts().Engine.WaitDispatched(b.Store.Wrote(), time.Now().Add(WaitMax)); err != nil {
 					t.Fatal(err)
 				}
 				c := Dial(t, b.Addr, wire.EncodingJSON)

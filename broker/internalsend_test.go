@@ -20,7 +20,7 @@ func internalMessage(topic string, queueID message.QueueID, body string) store.M
 // An internal record becomes visible without other traffic in both flush modes, even if its topic
 // is not configured.
 func TestInternalSendsBecomeVisible(t *testing.T) {
-	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+	for _, mode := range []string{AsyncFlush, SyncFlush} {
 		t.Run(mode, func(t *testing.T) {
 			b := Start(t, With(mode))
 			s := b.Parts().Produce

@@ -23,7 +23,7 @@ import (
 
 func TestLiteResetSurvivesAPowerCut(t *testing.T) {
 	t.Parallel()
-	c := NewLiteConsumer(Start(t, With("flushIntervalCommitLog=60000")))
+	c := NewLiteConsumer(Start(t, With(AsyncFlush, "flushIntervalCommitLog=60000")))
 	c.Subscribe("a")
 	c.SendLite("a0 a1")
 	c.Consumes("a0 a1")

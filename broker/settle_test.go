@@ -20,7 +20,7 @@ import (
 func TestOverloadRefusesNoRequestThatEndsWork(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDiskAt(disk, "store"), With(LargeFiles, "peregrine.unflushedMaxBytes=1048576"))
+	b := Start(t, OnDiskAt(disk, "store"), With(AsyncFlush, LargeFiles, "peregrine.unflushedMaxBytes=1048576"))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("a")))
 	c.MustSend(SendHeader("T", 0, ""), []byte("b"))
@@ -112,7 +112,7 @@ func TestSendBackWithoutRoomForItsPropertiesIsADeadLetter(t *testing.T) {
 func TestSavedOffsetsPassNoUnsyncedSendBack(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDiskAt(disk, "store"), With("flushIntervalCommitLog=60000"))
+	b := Start(t, OnDiskAt(disk, "store"), With(AsyncFlush, "flushIntervalCommitLog=60000"))
 	b.Parts().State.PauseBatches(true)
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x")))

@@ -90,7 +90,7 @@ func TestAcknowledgedChangesSurviveAFailover(t *testing.T) {
 func TestAcknowledgedChangesSurviveAPowerCutWithoutTheirFiles(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), With(SmallFiles))
+	b := Start(t, OnDisk(disk), With(AsyncFlush, SmallFiles))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	c.CreateTopic("T", 1)
 	sendTwo(c)

@@ -13,7 +13,7 @@ import (
 func TestFlushModeChangesAtRunTime(t *testing.T) {
 	t.Parallel()
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
+	b := Start(t, OnDiskAt(fsys, "store"), With(AsyncFlush, SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	c, admin := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
 	c.MustSend(SendHeader("T", 0, ""), []byte("first"))
 	admin.ExpectReply(0, wire.RequestUpdateBrokerConfig, nil, SyncFlush)
@@ -32,7 +32,7 @@ func TestFlushModeChangesAtRunTime(t *testing.T) {
 	if cmd, err := c.ReadCommand(100 * time.Millisecond); err == nil {
 		t.Fatalf("acknowledged before the sync: code %d", cmd.Code)
 	}
-	admin.ExpectReply(0, wire.RequestUpdateBrokerConfig, nil, "flushDiskType=ASYNC_FLUSH")
+	admin.ExpectReply(0, wire.RequestUpdateBrokerConfig, nil, AsyncFlush)
 	if cmd, err := c.ReadCommand(100 * time.Millisecond); err == nil {
 		t.Fatalf("a send from before the change is acknowledged without its sync: code %d", cmd.Code)
 	}

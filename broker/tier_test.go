@@ -396,7 +396,7 @@ func TestHealthIsToldWhileUploadsFail(t *testing.T) {
 func TestTierUploadsOnlySyncedRecords(t *testing.T) {
 	t.Parallel()
 	InVirtualTime(t, func(t *testing.T) {
-		b := Start(t, With(tierSettings("/tier", "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...))
+		b := Start(t, With(tierSettings("/tier", AsyncFlush, "peregrine.tierIntervalMs=10", "flushIntervalCommitLog=60000")...))
 		syncTier(b)
 		Dial(t, b.Addr, wire.EncodingJSON).Put("T", "k=a")
 		time.Sleep(200 * time.Millisecond)

@@ -46,3 +46,10 @@ func TestVerifyOfADevelopmentStoreIgnoresTheClientsNameServer(t *testing.T) {
 	t.Setenv("NAMESRV_ADDR", "127.0.0.1:19876")
 	expectOffline(t, "dump --verify "+o.Dir, "\n0 findings")
 }
+
+func TestAnEmbeddedBrokerWaitsForSyncsOnlyIfAsked(t *testing.T) {
+	expect(t, ForTest(t, Options{}), "config get flushDiskType", "ASYNC_FLUSH")
+
+	durable := ForTest(t, Options{Settings: map[string]string{"flushDiskType": "SYNC_FLUSH"}})
+	expect(t, durable, "config get flushDiskType", " SYNC_FLUSH")
+}

@@ -36,6 +36,9 @@ load pull pull --encoding binary
 load e2e e2e --encoding json --rate 20000
 load pop pull --protocol pop
 load grpc e2e --protocol grpc --rate 0
+# The loads above have the default SYNC_FLUSH. ASYNC_FLUSH appends through the mapping, which is other code.
+"$peregrine" config set flushDiskType=ASYNC_FLUSH -n 127.0.0.1:9878 --yes
+load async send --encoding binary
 # Messages that arrive alone and meet a held pull, pop or receive take other paths than pipelines.
 go run ./interop/compare --binary "$peregrine" --apache=false --only app-pull,app-pop,app-grpc --rounds 1 --app-duration 2s \
   --dir "$dir" --profile "$dir"

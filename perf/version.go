@@ -10,7 +10,7 @@ import (
 
 // sourceRelease is the newest release in CHANGELOG.md, with a suffix if unreleased changes precede
 // it. A test compares the two.
-const sourceRelease = "0.7.0"
+const sourceRelease = "0.7.0+unreleased"
 
 // Version describes the build, for example `peregrine 0.1.0 (1a2b3c4d5e6f, go1.27, linux/amd64)`.
 // stamped is the version set at link time, and may be empty.

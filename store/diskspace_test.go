@@ -19,7 +19,9 @@ import (
 
 func loadConfig(t *testing.T, settings ...string) *config.Config {
 	t.Helper()
-	c, _, err := config.Load(append([]string{"storePathRootDir=/s"}, settings...), func(string) string { return "" }, os.ReadFile)
+	// The tests append and dispatch without a flusher, so their records must not wait for a sync.
+	args := []string{"storePathRootDir=/s", "flushDiskType=ASYNC_FLUSH"}
+	c, _, err := config.Load(append(args, settings...), func(string) string { return "" }, os.ReadFile)
 	noError(t, err)
 	return c
 }

@@ -147,7 +147,7 @@ func TestDeliveryTimesFollowTheConfiguration(t *testing.T) {
 func TestAsyncFlushSyncsALoneMessageWithin100Milliseconds(t *testing.T) {
 	for _, settings := range [][]string{nil, {"flushIntervalCommitLog=500", "flushCommitLogThoroughInterval=10000"}} {
 		synctest.Test(t, func(t *testing.T) {
-			e := start(t, faultfs.New(), Options{}, settings...)
+			e := start(t, faultfs.New(), Options{}, append(settings, "flushDiskType=ASYNC_FLUSH")...)
 			end := put(t, e, "T", "")
 			time.Sleep(100 * time.Millisecond)
 			if e.store.Flushed() != end {
@@ -160,7 +160,7 @@ func TestAsyncFlushSyncsALoneMessageWithin100Milliseconds(t *testing.T) {
 func TestAsyncFlushWritesTheLogBackBetweenSyncs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		disk := faultfs.New()
-		e := start(t, disk, Options{})
+		e := start(t, disk, Options{}, "flushDiskType=ASYNC_FLUSH")
 		var passed atomic.Int64
 		disk.Observe(func(event faultfs.Event) {
 			if event.Done && event.Op == faultfs.OpWriteBack {

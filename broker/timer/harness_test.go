@@ -65,7 +65,7 @@ func (b *fixture) start() {
 	b.t.Helper()
 	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=262144",
 		"mappedFileSizeConsumeQueue=20000", "maxMessageSize=131072", "messageIndexEnable=false", "fileReservedTime=0",
-		"deleteCommitLogFilesInterval=1"}, func(string) string { return "" }, os.ReadFile)
+		"deleteCommitLogFilesInterval=1", "flushDiskType=ASYNC_FLUSH"}, func(string) string { return "" }, os.ReadFile)
 	testutil.Must(b.t, err)
 	b.store, err = store.Open(store.Options{FS: b.disk, Config: cfg, Now: b.now})
 	testutil.Must(b.t, err)

@@ -62,7 +62,7 @@ type check struct {
 func newFixture(t *testing.T, settings Settings) *fixture {
 	t.Helper()
 	cfg, _, err := config.Load([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1",
-		"mappedFileSizeCommitLog=1048576",
+		"mappedFileSizeCommitLog=1048576", "flushDiskType=ASYNC_FLUSH",
 		"mappedFileSizeConsumeQueue=4000", "maxHashSlotNum=100", "maxIndexNum=1000"}, func(string) string { return "" }, os.ReadFile)
 	testutil.Must(t, err)
 	cfg.Resolve(config.ThisMachine())

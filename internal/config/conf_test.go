@@ -46,6 +46,9 @@ func TestConfFilesMatchApache(t *testing.T) {
 				if _, set := report.Origins[k.Name]; !ok || !set && k.Default == autoText {
 					want = k.Default
 				}
+				if _, set := report.Origins[k.Name]; !ok && set && k.Name == "flushDiskType" {
+					want = AsyncFlush // a reference leaves out what equals Apache's default, which is not ours
+				}
 				if k.Name == "haListenPort" {
 					continue // derived
 				}
@@ -118,7 +121,7 @@ func TestPrintIsSortedAndShort(t *testing.T) {
 		t.Errorf("%d lines, sorted %v", len(list), slices.IsSorted(list))
 	}
 	few := strings.Count(important.String(), "\n")
-	if few < 20 || few >= len(list)/2 || !strings.Contains(important.String(), "\nflushDiskType=ASYNC_FLUSH\n") {
+	if few < 20 || few >= len(list)/2 || !strings.Contains(important.String(), "\nflushDiskType=SYNC_FLUSH\n") {
 		t.Errorf("%d important lines:\n%s", few, important.String())
 	}
 	for line := range strings.Lines(important.String()) {

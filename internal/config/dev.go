@@ -26,6 +26,9 @@ var devDefaults = map[string]string{
 	"maxHashSlotNum":                  "25000",
 	"maxIndexNum":                     "100000",
 
+	// Tests send one message after another, and their messages need not survive a power cut.
+	"flushDiskType": AsyncFlush,
+
 	"enablePropertyFilter":        "true",
 	"enableTopicMessageTypeCheck": "false",
 

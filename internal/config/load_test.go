@@ -32,7 +32,7 @@ func TestDefaultsNeedNoFile(t *testing.T) {
 	http, _ := c.HTTPAddr()
 	equal(t, "HTTP", http, "127.0.0.1:10920")
 	equal(t, "log", c.CommitLogDir(), "peregrine-data/commitlog")
-	equal(t, "synchronous", c.SyncFlushed(), false)
+	equal(t, "synchronous", c.SyncFlushed(), true)
 	equal(t, "HA port", c.HAPort(), 10912)
 }
 

@@ -104,7 +104,7 @@ func TestTableHasARowForEachKey(t *testing.T) {
 		"| `listenPort` | `10911` | 0 to 65535 | yes | broker port;",
 		"| `flushIntervalCommitLog` | `500` | 1 to 3600000 (ms) | yes |",
 		"| `duplicationEnable` | `false` | only false |",
-		"| `flushDiskType` | `ASYNC_FLUSH` | ASYNC_FLUSH, SYNC_FLUSH |",
+		"| `flushDiskType` | `SYNC_FLUSH` | ASYNC_FLUSH, SYNC_FLUSH |",
 		"| `brokerName` |  | text |",
 	} {
 		if !strings.Contains(Table(), "\n"+want) {

@@ -32,11 +32,11 @@ func identityOf(c *Config, err error) string {
 }
 
 func TestTheOperatorsVariablesCompleteItsFile(t *testing.T) {
-	files := map[string]string{OperatorFile: "brokerName=shared\nbrokerRole=SYNC_MASTER\nflushDiskType=SYNC_FLUSH\nnamesrvAddr=old:1"}
+	files := map[string]string{OperatorFile: "brokerName=shared\nbrokerRole=SYNC_MASTER\nflushDiskType=ASYNC_FLUSH\nnamesrvAddr=old:1"}
 	const pod = "BROKER_CLUSTER_NAME=c BROKER_NAME=c-0 POD_IP=192.0.2.7 NAMESRV_ADDR=ns:9876 "
 	for variables, want := range map[string]string{
-		"BROKER_ID=0": "c/c-0/0 SYNC_MASTER SYNC_FLUSH at 192.0.2.7 via ns:9876",
-		"BROKER_ID=2": "c/c-0/2 SLAVE SYNC_FLUSH at 192.0.2.7 via ns:9876",
+		"BROKER_ID=0": "c/c-0/0 SYNC_MASTER ASYNC_FLUSH at 192.0.2.7 via ns:9876",
+		"BROKER_ID=2": "c/c-0/2 SLAVE ASYNC_FLUSH at 192.0.2.7 via ns:9876",
 	} {
 		equal(t, variables, identityOf(loadInImage(pod+variables, files)), want)
 	}
@@ -49,8 +49,8 @@ func TestTheOperatorsVariablesCompleteItsFile(t *testing.T) {
 func TestAVariableTakesEffectOrStopsTheStart(t *testing.T) {
 	files := map[string]string{"b.conf": "brokerName=b\nbrokerRole=ASYNC_MASTER"}
 	for _, c := range []struct{ variables, args, want string }{
-		{"ROCKETMQ_BROKER_NAME=x BROKER_ID=1 brokerIP1=h POD_IP=192.0.2.7", "", "DefaultCluster/x/1 SLAVE ASYNC_FLUSH at h via"},
-		{"BROKER_NAME=b FLUSH_DISK_TYPE=SYNC_FLUSH", "-c b.conf", "/b/0 ASYNC_MASTER SYNC_FLUSH"},
+		{"ROCKETMQ_BROKER_NAME=x BROKER_ID=1 brokerIP1=h POD_IP=192.0.2.7", "", "DefaultCluster/x/1 SLAVE SYNC_FLUSH at h via"},
+		{"BROKER_NAME=b FLUSH_DISK_TYPE=ASYNC_FLUSH", "-c b.conf", "/b/0 ASYNC_MASTER ASYNC_FLUSH"},
 		{"BROKER_NAME=x", "-c b.conf", "environment BROKER_NAME: brokerName=x: contradicts b.conf:1: brokerName=b"},
 		{"BROKER_NAME=x", "-c b.conf brokerName=y", "/y/0"},
 		{"BROKER_NAME=x RMQ_BROKER_NAME=y", "", "contradicts environment RMQ_BROKER_NAME"},

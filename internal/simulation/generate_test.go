@@ -194,7 +194,7 @@ func (g *generator) meanwhile() {
 // settings returns keys of broker.conf, in addition to those of baseSettings.
 func (g *generator) settings() (list []string) {
 	for _, s := range [][2]string{
-		{"flushDiskType", "ASYNC_FLUSH ASYNC_FLUSH SYNC_FLUSH"},
+		{"flushDiskType", "ASYNC_FLUSH SYNC_FLUSH SYNC_FLUSH"},
 		{"writeWithoutMmap", "false true"},
 		{"mappedFileSizeCommitLog", "12288 16384 40960"},
 		{"mappedFileSizeConsumeQueue", "100 400 6000"},

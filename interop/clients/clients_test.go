@@ -26,7 +26,7 @@ func TestJavaClient550(t *testing.T) { javaSuite(t, "5.5.0") }
 
 // javaSuite runs all scenarios with JSON and with binary headers, varying the compression to cover
 // all three algorithms. The integration tier uses each encoding with one broker configuration; the
-// full tier runs every combination.
+// full tier runs every combination, and gives one of them ASYNC_FLUSH.
 func javaSuite(t *testing.T, version string) {
 	t.Parallel()
 	suite := "java-" + version
@@ -50,6 +50,9 @@ func javaSuite(t *testing.T, version string) {
 				defer func() { <-javaSlots }()
 				recall := interop.BrokerConfig{Name: s.Name, Values: map[string]string{"recallMessageEnable": "true"}}
 				maps.Copy(recall.Values, s.Values)
+				if i > k {
+					recall.Values["flushDiskType"] = "ASYNC_FLUSH"
+				}
 				broker := interop.StartBroker(t, recall, false)
 				c := interop.JavaClient(version, classPath, encoding.options...)
 				runScenarios(t, c, broker, nil, interop.ScenariosOf(c.Name)...)
@@ -61,7 +64,11 @@ func javaSuite(t *testing.T, version string) {
 func TestGoClient(t *testing.T) {
 	t.Parallel()
 	binary := interop.Need(t, "go", func() (string, error) { return interop.Tools.GoClient(interop.SuiteDir) })
-	for _, s := range interop.BrokerConfigs() {
+	configs := interop.BrokerConfigs()
+	if !interop.AgainstApache {
+		configs = append(configs, interop.BrokerConfig{Name: "async", Values: map[string]string{"flushDiskType": "ASYNC_FLUSH"}})
+	}
+	for _, s := range configs {
 		t.Run(s.Name, func(t *testing.T) {
 			t.Parallel()
 			runScenarios(t, interop.GoClient(binary), interop.StartBroker(t, s, false), nil, interop.ScenariosOf("go")...)

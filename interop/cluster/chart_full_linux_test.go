@@ -161,7 +161,7 @@ func TestChartObjectsFitTogether(t *testing.T) {
 func TestChartValuesReachTheBroker(t *testing.T) {
 	objects := renderChart(t, `
 graceSeconds: 100
-config: {maxMessageSize: 8388608, flushDiskType: SYNC_FLUSH, autoCreateTopicEnable: false}
+config: {maxMessageSize: 8388608, flushDiskType: ASYNC_FLUSH, autoCreateTopicEnable: false}
 service: {type: LoadBalancer, allowAnonymous: true, advertisedHost: mq.example.com, annotations: {a: b}}
 tls: {existingSecret: certificate}
 persistence: {storageClass: fast}
@@ -171,7 +171,7 @@ spreadBy: ""`)
 	file := filepath.Join(t.TempDir(), "broker.conf")
 	interop.Must(t, os.WriteFile(file, []byte(objects["ConfigMap/peregrine"].Data["peregrine-1.conf"]), 0o644))
 	printed := interop.AdminOf(t, "")("serve", "-p", "-c", file)
-	for _, want := range []string{"maxMessageSize=8388608", "flushDiskType=SYNC_FLUSH", "autoCreateTopicEnable=false",
+	for _, want := range []string{"maxMessageSize=8388608", "flushDiskType=ASYNC_FLUSH", "autoCreateTopicEnable=false",
 		"peregrine.graceMs=100000", "peregrine.grpcAdvertise=mq.example.com", "remotingAccessAddr=mq.example.com", "tls/tls.crt"} {
 		if !strings.Contains(printed, want) {
 			t.Errorf("the configuration lacks %s", want)

@@ -24,7 +24,7 @@ func (h containerHost) operatorPod(name, options string, dirs ...string) {
 }
 
 func testOperatorLayout(h containerHost) {
-	const conf = "brokerName=ignored\nbrokerRole=ASYNC_MASTER\nflushDiskType=SYNC_FLUSH\n"
+	const conf = "brokerName=ignored\nbrokerRole=ASYNC_MASTER\nflushDiskType=ASYNC_FLUSH\n"
 	h.check(os.WriteFile(h.dir+"/common.conf", []byte(conf), 0o644))
 	h.sh("podman network create --subnet 10.89.7.0/24 --disable-dns pods")
 	h.operatorPod("names", "--ip 10.89.7.2", "logs")
@@ -42,7 +42,7 @@ func testOperatorLayout(h containerHost) {
 	const mqadmin = "podman exec names mqadmin "
 	h.await(mqadmin+"clusterList | awk 'NR > 1 { print $1, $2, $3, $4 } END { print NR - 1, \"brokers\" }'",
 		"mq mq-0 0 10.89.7.10:10911", "mq mq-0 1 10.89.7.11:10911", "mq mq-1 0 10.89.7.12:10911", "3 brokers")
-	h.await(mqadmin+"getBrokerConfig -c mq", "=  SYNC_FLUSH", "=  /root/store", "My Master: 10.89.7.10:10911=====Slave: 10.89.7.11:10911")
+	h.await(mqadmin+"getBrokerConfig -c mq", "=  ASYNC_FLUSH", "=  /root/store", "My Master: 10.89.7.10:10911=====Slave: 10.89.7.11:10911")
 	h.sh(mqadmin + "updateStaticTopic -c mq -t Counts -qn 3")
 	h.await(mqadmin+"topicRoute -t Counts -l | awk '/^mq / { print $2, $(NF - 1) }'", "mq-0 2", "mq-1 1")
 	h.await(mqadmin+"sendMessage -t Orders -p hello -b mq-0", "SEND_OK")

@@ -71,10 +71,11 @@ func TestPageDurability(t *testing.T) {
 	t.Parallel()
 	h := newHosts(t, "mq0")
 	startBrokerA(h)
-	h.fails("mq0", "peregrine bench sync --duration 100ms --warmup 0s", "responds without syncing")
+	h.prints("mq0", "journalctl -u peregrine", "one blocking sender reaches at most")
 	h.page("operate/durability.md").finish()
+	h.fails("mq0", "peregrine bench sync --duration 100ms --warmup 0s", "responds without syncing")
 	h.sh("mq0", "systemctl restart peregrine")
-	h.prints("mq0", "journalctl -u peregrine", "flush=SYNC_FLUSH")
+	h.prints("mq0", "journalctl -u peregrine", "flush=ASYNC_FLUSH")
 }
 
 // lockedDownHosts returns admin and a broker on mq0 that has orders from before it was locked down.

@@ -131,7 +131,7 @@ func startFaultRunOn(t *testing.T, g *interop.Group, network partitioner, binary
 	r := &faultRun{Group: g, network: network, random: rand.New(rand.NewPCG(seed, seed)), outages: map[string][]time.Duration{}}
 	for _, node := range r.Replicas {
 		node.Binary = binary
-		node.Conf["flushDiskType"] = []string{"ASYNC_FLUSH", "ASYNC_FLUSH", "SYNC_FLUSH"}[r.random.IntN(3)]
+		node.Conf["flushDiskType"] = []string{"ASYNC_FLUSH", "SYNC_FLUSH", "SYNC_FLUSH"}[r.random.IntN(3)]
 		r.restart(node)
 	}
 	r.AwaitInSync().CreateTopic(interop.TrafficTopic, interop.TrafficQueues)

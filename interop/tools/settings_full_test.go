@@ -35,7 +35,7 @@ func TestMqadminSetsAMappedAddress(t *testing.T) {
 	_, port, _ := net.SplitHostPort(interop.StartRelay(t, addr))
 	admin := interop.SigningMqadmin(t, "5.5.0", apache.NameServer())
 	interop.Must(t, interop.CreateTopic(addr, "Mapped", 1))
-	for _, setting := range []string{"brokerIP1 -v localhost", "listenPort -v " + port, "flushDiskType -v SYNC_FLUSH"} {
+	for _, setting := range []string{"brokerIP1 -v localhost", "listenPort -v " + port, "flushDiskType -v ASYNC_FLUSH"} {
 		admin("", "updateBrokerConfig -b "+addr+" -k "+setting, "success")
 	}
 	interop.AwaitRoute(t, apache.NameServer(), "Mapped", map[string]int32{"mapped": 6})

@@ -35,7 +35,7 @@ func (reader) ReadDir(path string) ([]sysio.Info, error) { return sysio.OS{}.Rea
 func TestRunningStoreVerifies(t *testing.T) {
 	root := t.TempDir()
 	cfg, _, err := config.Load([]string{"storePathRootDir=" + root, "mappedFileSizeCommitLog=65536", "mappedFileSizeConsumeQueue=4000",
-		"maxHashSlotNum=100", "maxIndexNum=3000"},
+		"maxHashSlotNum=100", "maxIndexNum=3000", "flushDiskType=ASYNC_FLUSH"},
 		func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		t.Fatal(err)

@@ -68,8 +68,9 @@ func Open(t testing.TB, disk *faultfs.FS, settings ...string) *Parts {
 			t.Fatal(err)
 		}
 	}
+	// The tests append without a front end, which would request the sync and wait for it.
 	args := []string{"storePathRootDir=/data", "brokerName=test", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
-		"mappedFileSizeConsumeQueue=" + testutil.Rounds("40000", "400000"), "messageIndexEnable=false"}
+		"mappedFileSizeConsumeQueue=" + testutil.Rounds("40000", "400000"), "messageIndexEnable=false", "flushDiskType=ASYNC_FLUSH"}
 	cfg, _, err := config.Load(append(args, settings...), func(string) string { return "" }, os.ReadFile)
 	must(err)
 	quiet := slog.New(slog.DiscardHandler)

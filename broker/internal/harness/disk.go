@@ -74,7 +74,7 @@ type PastStore struct {
 
 func OpenPastStore(t *testing.T, disk *faultfs.FS) *PastStore {
 	t.Helper()
-	cfg, _, err := config.Load([]string{"storePathRootDir=/data", "brokerIP1=127.0.0.1", simulatedFiles(),
+	cfg, _, err := config.Load([]string{"storePathRootDir=/data", "brokerIP1=127.0.0.1", simulatedFiles(), AsyncFlush,
 		"mappedFileSizeConsumeQueue=60000", "maxHashSlotNum=1000", "maxIndexNum=20000"}, func(string) string { return "" }, os.ReadFile)
 	if err != nil {
 		t.Fatal(err)

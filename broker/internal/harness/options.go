@@ -167,7 +167,13 @@ func Shapes(t *testing.T, run func(t *testing.T, settings ...string)) {
 var Expiring = []string{"mappedFileSizeCommitLog=65536", "fileReservedTime=0", "deleteCommitLogFilesInterval=0",
 	"deleteConsumeQueueFilesInterval=0", "flushCommitLogLeastPages=0", "flushIntervalCommitLog=10"}
 
-const SyncFlush = "flushDiskType=SYNC_FLUSH"
+// The flush modes. A test needs AsyncFlush if its sends must be acknowledged while they are not
+// synced, as when it holds the syncs back or cuts the power to lose the end of the log. So does a
+// short count of allocations, which would include those for writing zeros ahead of a new log.
+const (
+	SyncFlush  = "flushDiskType=SYNC_FLUSH"
+	AsyncFlush = "flushDiskType=ASYNC_FLUSH"
+)
 
 // WriteModes runs a test with a mapped log and with pwrite.
 func WriteModes(t *testing.T, run func(t *testing.T, settings ...string)) {

@@ -45,7 +45,7 @@ type node struct {
 
 func newNode(t testing.TB, role []string, settings ...string) *node {
 	args := slices.Concat([]string{"storePathRootDir=/data", "brokerName=test", "brokerIP1=127.0.0.1", "messageIndexEnable=false",
-		fmt.Sprint("mappedFileSizeCommitLog=", segment), "mappedFileSizeConsumeQueue=2000"}, role, settings)
+		fmt.Sprint("mappedFileSizeCommitLog=", segment), "mappedFileSizeConsumeQueue=2000", "flushDiskType=ASYNC_FLUSH"}, role, settings)
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
 	testutil.Must(t, err)
 	cfg.LongerLossWindow = time.Hour // so that a power cut finds unsynced records

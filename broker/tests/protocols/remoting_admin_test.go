@@ -53,7 +53,7 @@ func TestRelayedCallRoundTrip(t *testing.T) {
 // The requester receives the reply before the replier gets its response. The reply is stored even
 // if the push fails.
 func TestReplies(t *testing.T) {
-	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+	for _, mode := range []string{AsyncFlush, SyncFlush} {
 		b := Start(t, With(mode))
 		requester, replier := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingBinary)
 		if cmd := requester.Call(wire.RequestHeartBeat, nil,

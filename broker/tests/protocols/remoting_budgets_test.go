@@ -99,7 +99,7 @@ func TestDeletingATopicEndsItsHeldPulls(t *testing.T) {
 
 func TestFlowControlNamesItsCause(t *testing.T) {
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(LargeFiles, "peregrine.unflushedMaxBytes=1048576"))
+	b := Start(t, OnDiskAt(fsys, "store"), With(AsyncFlush, LargeFiles, "peregrine.unflushedMaxBytes=1048576"))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	c.MustSend(SendHeader("T", 0, ""), []byte("x"))
 	fsys.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Gate: NewGate(t)})
@@ -161,7 +161,7 @@ func TestProxiedAddressIsShownButNotTrusted(t *testing.T) {
 
 func TestAHangingDiskSlowsAndThenRejectsOnlyTheHeavySender(t *testing.T) {
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(LargeFiles, "peregrine.unflushedMaxBytes=8388608"))
+	b := Start(t, OnDiskAt(fsys, "store"), With(AsyncFlush, LargeFiles, "peregrine.unflushedMaxBytes=8388608"))
 	heavy, light := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.Addr, wire.EncodingBinary)
 	heavy.MustSend(SendHeader("Bulk", 0, ""), []byte("x"))
 	light.MustSend(SendHeader("T", 0, ""), []byte("x"))

@@ -36,12 +36,12 @@ func TestFirstSendToATopicWaitsForTheSync(t *testing.T) {
 
 func TestFlushModeChangesUnderLoad(t *testing.T) {
 	t.Parallel()
-	b := Start(t, With(SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
+	b := Start(t, With(AsyncFlush, SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	load, c := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.Addr, wire.EncodingJSON)
 	c.CreateTopic("T", 2)
 	const rounds, burst = 50, 20
 	for range rounds {
-		for _, mode := range []string{SyncFlush, "flushDiskType=ASYNC_FLUSH"} {
+		for _, mode := range []string{SyncFlush, AsyncFlush} {
 			for range burst {
 				load.Write(wire.AppendSendRequestV2(nil, load.Encoding, load.Next(), 0, SendHeader("T", 1, ""), []byte("load")))
 			}

@@ -15,7 +15,7 @@ import (
 // with Apache's properties and is delivered after one second.
 func TestDelayedSend(t *testing.T) {
 	t.Parallel()
-	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+	for _, mode := range []string{AsyncFlush, SyncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprint(mode, enc), func(t *testing.T) {
 				b := Start(t, With(mode, "messageDelayLevel=1s 1h"))

@@ -16,7 +16,7 @@ import (
 // Lateness is measured at a waiting consumer, for delays of 1 to 50 ms.
 func TestMeasureTimersLateness(t *testing.T) {
 	const count, p99Max = 500, 20 * time.Millisecond
-	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+	for _, mode := range []string{AsyncFlush, SyncFlush} {
 		b := Start(t, InDir(t.TempDir()), With(mode))
 		c := Dial(t, b.Addr, wire.EncodingBinary)
 		c.CreateTopic("T", 1)

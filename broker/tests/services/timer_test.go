@@ -41,7 +41,7 @@ func TestDemotedMasterGivesNoCheckpoint(t *testing.T) {
 
 func TestTimerSend(t *testing.T) {
 	t.Parallel()
-	for mode, enc := range map[string]wire.Encoding{"flushDiskType=ASYNC_FLUSH": wire.EncodingJSON, SyncFlush: wire.EncodingBinary} {
+	for mode, enc := range map[string]wire.Encoding{AsyncFlush: wire.EncodingJSON, SyncFlush: wire.EncodingBinary} {
 		t.Run(mode, func(t *testing.T) {
 			b := Start(t, With(mode, "recallMessageEnable=true"))
 			c := Dial(t, b.Addr, enc)

@@ -13,7 +13,7 @@ brokerName: broker-a
 # Run "peregrine cluster retire" for the last one before you lower it.
 brokerNames: 1
 
-# Further keys of broker.conf, such as flushDiskType: SYNC_FLUSH. A change restarts the pods in turn. Write a key that has dots as
+# Further keys of broker.conf, such as fileReservedTime: 168. A change restarts the pods in turn. Write a key that has dots as
 # one key, as in tls.server.mode: enforcing. On the command line that is --set 'config.tls\.server\.mode=enforcing'.
 config: {}
 

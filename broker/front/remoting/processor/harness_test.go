@@ -115,7 +115,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b := &fixture{t: t, version: 513, memoryWindow: 1 << 30}
 	b.clock.Store(1_700_000_000_000)
 	args := append([]string{"storePathRootDir=data", "brokerName=broker-a", "brokerIP1=127.0.0.1", "mappedFileSizeCommitLog=1048576",
-		"maxHashSlotNum=100", "maxIndexNum=1000"}, settings...)
+		"maxHashSlotNum=100", "maxIndexNum=1000", "flushDiskType=ASYNC_FLUSH"}, settings...)
 	cfg, _, err := config.Load(args, func(string) string { return "" }, os.ReadFile)
 	testutil.Must(t, err)
 	cfg.Resolve(config.ThisMachine())
