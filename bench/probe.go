@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"peregrine/internal/syncprobe"
 	"peregrine/internal/sysio"
 )
 
@@ -14,60 +15,45 @@ import (
 type Probe struct {
 	Dir         string   `json:"dir"`
 	FileSystem  string   `json:"fileSystem"`
-	SyncWritten *Latency `json:"syncWritten"` // fdatasync of 4 KiB over blocks that hold data
-	SyncFresh   *Latency `json:"syncFresh"`   // fdatasync of 4 KiB into unwritten extents, which also updates metadata
+	SyncWritten *Latency `json:"syncWritten"` // write and fdatasync of 4 KiB over blocks that hold data
+	SyncFresh   *Latency `json:"syncFresh"`   // the same into unwritten extents, which also updates metadata
 	WriteRate   float64  `json:"writeRate"`   // sequential bytes/s, synced every 32 MiB
 }
 
 const (
-	probeSyncs      = 300
-	probeSyncBytes  = 4 << 10
-	probeWriteBytes = 1 << 20
-	probeWrites     = 256
+	probeSyncs        = 300
+	probeSyncsTimeMax = time.Minute
+	probeWriteBytes   = 1 << 20
+	probeWrites       = 256
 	// probeWritesPerSync stays below the kernel's background writeback threshold.
 	probeWritesPerSync = 32
 )
 
-// withProbeFile calls use with a preallocated file in dir. The file is unlinked first, so it cannot
-// outlive the process.
-func withProbeFile(dir string, use func(f sysio.File) error) (err error) {
-	path := filepath.Join(dir, fmt.Sprintf(".peregrine-bench-probe-%d", os.Getpid()))
-	f, err := sysio.OS{}.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
-	if err == nil {
-		if err = (sysio.OS{}).Remove(path); err == nil {
-			err = f.Allocate(0, probeWrites*probeWriteBytes)
-		}
-		if err == nil {
-			err = use(f)
-		}
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
-		return fmt.Errorf("device probe: %w", err)
-	}
-	return nil
-}
-
 // ProbeDevice measures the device that holds dir by writing about 260 MB to a temporary file.
 func ProbeDevice(dir string) (*Probe, error) {
 	p := &Probe{Dir: dir, FileSystem: sysio.Fingerprint(dir).FileSystem}
-	err := withProbeFile(dir, p.measure)
-	return p, err
+	f, err := syncprobe.Create(sysio.OS{}, filepath.Join(dir, fmt.Sprintf(".peregrine-bench-probe-%d", os.Getpid())))
+	if err == nil {
+		err = errors.Join(p.measure(f), f.Close())
+	}
+	if err != nil {
+		return p, fmt.Errorf("device probe: %w", err)
+	}
+	return p, nil
 }
 
 func (p *Probe) measure(f sysio.File) (err error) {
+	if err := f.Allocate(0, probeWrites*probeWriteBytes); err != nil {
+		return err
+	}
 	syncs := func() (*Latency, error) {
+		times, err := syncprobe.TimeSyncs(f, probeSyncs, probeSyncsTimeMax)
+		if err != nil {
+			return nil, err
+		}
 		h := newHistogram()
-		block := filler(probeSyncBytes)
-		for i := range int64(probeSyncs) {
-			if _, err := f.WriteAt(block, i*probeSyncBytes); err != nil {
-				return nil, err
-			}
-			began := time.Now()
-			if err := f.Datasync(); err != nil {
-				return nil, err
-			}
-			_ = h.RecordValue(min(int64(time.Since(began)), latencyMaxNs))
+		for _, took := range times {
+			_ = h.RecordValue(min(int64(took), latencyMaxNs))
 		}
 		return latencyOf(h), nil
 	}

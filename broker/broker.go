@@ -57,6 +57,8 @@ type Options struct {
 	// Network, if set, replaces the system's sockets for the Remoting and gRPC ports and for all
 	// outgoing connections. The HA port is given as a listener.
 	Network sysio.Network
+	// SyncTime is how long a sync took before the store was opened, or 0 if that is not known.
+	SyncTime time.Duration
 }
 
 // Broker is a complete broker. Call New, Recover, Start and Stop in that order.
@@ -92,6 +94,7 @@ type environment struct {
 	fatal     func(error)
 	bootTime  message.Millis
 	release   string
+	syncTime  time.Duration // Options.SyncTime
 }
 
 func (e *environment) configDir() string { return filepath.Join(e.cfg.StorePathRootDir, "config") }
@@ -106,7 +109,7 @@ func New(o Options) (_ *Broker, err error) {
 		environment: environment{
 			cfg: o.Config.Get(), live: o.Config, file: o.ConfigFile, console: o.ConsoleView, fs: o.FS, store: o.Store,
 			storeHost: message.HostOf(o.StoreHost), limits: o.Limits, logger: o.Logger, fatal: o.Fatal, bootTime: o.Store.Now(),
-			release: o.Release,
+			release: o.Release, syncTime: o.SyncTime,
 		},
 		frontEnds: frontEnds{namesrv: o.Nameserver, gateway: newGateway(o), network: o.Network, peers: o.Security.Peers},
 		scheduler: loop.NewGroup(context.Background()),

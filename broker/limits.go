@@ -40,6 +40,10 @@ const (
 	asyncSyncFactor = 3
 )
 
+// ownSyncsMin is after how many syncs of the log their mean replaces the time that the start has
+// measured. The first syncs are slower than the rest, because the store is still creating files.
+const ownSyncsMin = 100
+
 // A slave compares its clock with the master's every clockPoll, unless the response takes longer
 // than clockRoundTripMax, in ms.
 const (

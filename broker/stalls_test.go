@@ -5,8 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/broker"
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/stalls"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
@@ -44,7 +46,7 @@ func TestAnUnusualWaitForASlaveIsAStall(t *testing.T) {
 // No send waits and no loop is held up, but the message becomes visible late.
 func TestALateDeliveryWithoutAKnownCauseIsAStall(t *testing.T) {
 	t.Parallel()
-	b, c := Start(t).ConnectWithTopic()
+	b, c := Start(t, With(AsyncFlush)).ConnectWithTopic()
 	consumer, gate := b.Connect(), b.Parts().Engine.Gate()
 	const usual = 20
 	for offset := range int64(usual + 1) {
@@ -61,4 +63,20 @@ func TestALateDeliveryWithoutAKnownCauseIsAStall(t *testing.T) {
 		consumer.ExpectCode(wire.ResponseSuccess)
 	}
 	awaitStall(b, stalls.Unknown)
+}
+
+func TestStallsGiveTheTimeOfASync(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		const atStart, later = time.Millisecond, 8 * time.Millisecond
+		disk := faultfs.New()
+		b, c := Start(t, OnDisk(disk), WithOptions(broker.Options{SyncTime: atStart})).ConnectWithTopic()
+		testutil.Equal(t, "the time before many syncs", b.Stalls().SyncTime, atStart)
+
+		disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(later) }})
+		for range 100 {
+			c.MustSend(SendHeader("T", 0, ""), []byte("x"))
+		}
+		testutil.Equal(t, "the time after many syncs", b.Stalls().SyncTime.Round(time.Millisecond), later)
+	})
 }

@@ -180,7 +180,17 @@ func (b *Broker) lateReplicas(atLeast time.Duration) string {
 }
 
 // Stalls returns the record of stalls. Call it after Start.
-func (b *Broker) Stalls() stalls.Report { return b.gateway.Net().Stalls().Report() }
+func (b *Broker) Stalls() stalls.Report {
+	report := b.gateway.Net().Stalls().Report()
+	switch syncs := b.engine.Stats().Flush; {
+	case !b.engine.SyncFlush():
+	case syncs.Syncs < ownSyncsMin && b.syncTime > 0:
+		report.SyncTime = b.syncTime
+	case syncs.Syncs > 0:
+		report.SyncTime = time.Duration(syncs.TotalNs / syncs.Syncs)
+	}
+	return report
+}
 
 // Access returns the users and policies, or nil without access control.
 func (b *Broker) Access() *acl.Table { return b.access }

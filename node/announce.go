@@ -11,8 +11,33 @@ import (
 	"time"
 
 	"peregrine/internal/config"
+	"peregrine/internal/syncprobe"
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 )
+
+// The start times at most probeSyncs syncs, and begins none after probeTimeMax.
+const (
+	probeSyncs   = 5
+	probeTimeMax = 50 * time.Millisecond
+)
+
+// probeSync returns the median time of a sync on the disk of the log. It returns 0 if no send will
+// wait for a sync, or if the probe fails, as on a full disk, on which the broker must still start.
+// Call it before the store opens, because the store's first writes would slow the probe down.
+func (n *Node) probeSync() time.Duration {
+	if !n.cfg.SyncFlushed() {
+		return 0
+	}
+	// If a crash leaves the file in the directory of the log, the store knows its name and removes it.
+	path := filepath.Join(syncprobe.ExistingDir(n.machine.FS, n.cfg.CommitLogDir()), format.ProbeName)
+	times, err := syncprobe.Measure(n.machine.FS, path, probeSyncs, probeTimeMax)
+	if err != nil {
+		n.logger.Info("sync latency not measured", "err", err)
+		return 0
+	}
+	return times[len(times)/2]
+}
 
 // started runs once, when the broker first listens, and not when a change of role replaces it. It
 // reports the start and publishes the node's addresses. web is the address of the HTTP port, or "".
@@ -57,6 +82,11 @@ func (n *Node) announce(stdout io.Writer, web string, took time.Duration) {
 	}
 	_, grpc := n.broker.GRPCAddr()
 	n.logger.Info("loss window", "what", n.lossWindow())
+	if n.syncTime > syncprobe.Slow {
+		n.logger.Warn("the disk syncs slowly", "hint", syncprobe.Describe(n.syncTime))
+	} else if n.syncTime > 0 {
+		n.logger.Info("sync latency", "what", syncprobe.Describe(n.syncTime))
+	}
 	fmt.Fprintf(stdout, "ready: clients will be told broker %s (%s of %s), %s, %s, %s, started in %s%s%s\n",
 		n.addr, n.cfg.BrokerName, n.cfg.BrokerClusterName, nameserver, describeListener("gRPC", grpc), describeListener("http", web),
 		took.Round(time.Millisecond), reach, console)

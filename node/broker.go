@@ -85,6 +85,7 @@ func (n *Node) run() (failure Failure, err error) {
 	if err := tiered.Check(n.machine.FS, n.cfg); err != nil {
 		return StoreFailure, err
 	}
+	n.syncTime = n.probeSync()
 	return n.runBrokers(func() {
 		n.recordFormat()
 		n.started(web.Addr(), time.Since(began))
@@ -322,6 +323,7 @@ func (n *Node) open() (Failure, error) {
 		options.Registrar = registrars{n.namesrv, n.registrar}
 	}
 	options.Gateway = n.gateway
+	options.SyncTime = n.syncTime
 	options.NameServers = n.nameServers
 	options.ConsoleView = n.consoleView
 	n.broker, err = broker.New(options)

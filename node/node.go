@@ -94,6 +94,8 @@ type Node struct {
 	file    string // path of broker.conf with symbolic links resolved, or ""
 	machine Machine
 
+	syncTime time.Duration // see probeSync
+
 	listening chan struct{} // closed once addresses is set
 	addresses Addrs
 	wait      func() error // set by Start; it returns when the node has ended

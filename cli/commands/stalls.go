@@ -15,6 +15,7 @@ import (
 	"peregrine/internal/output"
 	"peregrine/internal/plural"
 	"peregrine/internal/stalls"
+	"peregrine/internal/syncprobe"
 	"peregrine/wire"
 )
 
@@ -151,6 +152,9 @@ func (a *app) narrow(b admin.Server, r *stalls.Report, since int64) {
 
 func (a *app) printStalls(b admin.Server, r *brokerStalls, last int) {
 	a.out.Line("%s has had %s of over %v since %s", b, plural.Count(r.Count(), "stall"), r.Threshold, output.Time(r.Since))
+	if r.SyncTime > 0 {
+		a.out.Line("%s", syncprobe.Describe(r.SyncTime))
+	}
 	a.out.Table("CAUSE", "COUNT", "EVERY", "LONGEST", "AT", "DETAIL")
 	var causes []stalls.Cause
 	for _, s := range r.Longest { // the longest first

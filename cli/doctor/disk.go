@@ -3,7 +3,6 @@ package doctor
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/plural"
+	"peregrine/internal/syncprobe"
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/compaction"
@@ -26,23 +26,11 @@ const (
 	// The probe ends after syncsMax syncs or syncTimeMax.
 	syncsMax    = 100
 	syncTimeMax = time.Second
-	// Solid-state and network devices stay well below slowSync. Producers give up after 3 s.
-	slowSync    = 10 * time.Millisecond
+	// Producers give up after 3 s.
 	stalledSync = 500 * time.Millisecond
 )
 
-// existing returns dir or, if the broker would have to create it, its nearest existing parent.
-func (d *doctor) existing(dir string) string {
-	if absolute, err := filepath.Abs(dir); err == nil {
-		dir = absolute
-	}
-	for {
-		if _, err := d.fs.Stat(dir); !errors.Is(err, fs.ErrNotExist) || filepath.Dir(dir) == dir {
-			return dir
-		}
-		dir = filepath.Dir(dir)
-	}
-}
+func (d *doctor) existing(dir string) string { return syncprobe.ExistingDir(d.fs, dir) }
 
 // checkStore returns the size of a log file.
 func (d *doctor) checkStore() (fileBytes int64) {
@@ -233,7 +221,8 @@ func (d *doctor) checkSync() {
 	} else if dir == "" {
 		dir = d.existing(d.cfg.CommitLogDir())
 	}
-	times, err := probeSync(d.fs, dir)
+	path := filepath.Join(dir, fmt.Sprintf(".peregrine-doctor-%x", rand.Uint64()))
+	times, err := syncprobe.Measure(d.fs, path, syncsMax, syncTimeMax)
 	if err != nil {
 		d.add(check, fail, err.Error(), "check the directory's permissions, the free space and the kernel's log")
 		return
@@ -241,56 +230,18 @@ func (d *doctor) checkSync() {
 	d.judgeSync(times)
 }
 
+// judgeSync takes the times in ascending order.
 func (d *doctor) judgeSync(times []time.Duration) {
 	const check = "sync latency"
-	slices.Sort(times)
 	median, longest := times[len(times)/2], times[len(times)-1]
-	detail := fmt.Sprintf("median %v, maximum %v in %s", median.Round(time.Microsecond), longest.Round(time.Microsecond),
-		plural.Count(len(times), "sync"))
+	detail := fmt.Sprintf("%s; the slowest of %s took %v", syncprobe.Describe(median), plural.Count(len(times), "sync"),
+		longest.Round(time.Microsecond))
 	switch {
 	case longest > stalledSync:
-		d.add(check, warn, detail+"; the device stalls", "give the log a device that nothing else writes to")
-	case median > slowSync && d.cfg.SyncFlushed():
-		d.add(check, warn, detail+"; with SYNC_FLUSH every send waits that long", "use a faster device, or flushDiskType=ASYNC_FLUSH")
-	case median > slowSync:
-		d.add(check, ok, detail+"; enough for ASYNC_FLUSH, slow for SYNC_FLUSH", "")
+		d.add(check, warn, detail+", so the device stalls", "give the log a device that nothing else writes to")
+	case median > syncprobe.Slow && d.cfg.SyncFlushed():
+		d.add(check, warn, detail, "use a faster device, or send from more threads, whose messages then share a sync")
 	default:
 		d.add(check, ok, detail, "")
 	}
-}
-
-// probeSync times syncs of single pages. They overwrite, as the log's do, so that no sync has to
-// allocate blocks.
-func probeSync(fsys sysio.FS, dir string) (times []time.Duration, err error) {
-	path := filepath.Join(dir, fmt.Sprintf(".peregrine-doctor-%x", rand.Uint64()))
-	f, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	// Remove the file while it is still open, so that nothing is left behind if a signal ends the
-	// process during the probe.
-	if err := fsys.Remove(path); err != nil {
-		return nil, err
-	}
-	page := make([]byte, sysio.PageSize)
-	write := func(i int) error {
-		page[0]++
-		_, err := f.WriteAt(page, int64(i)*sysio.PageSize)
-		return err
-	}
-	for i := 0; i < syncsMax && err == nil; i++ {
-		err = write(i)
-	}
-	if err == nil {
-		err = f.Sync()
-	}
-	for began := time.Now(); err == nil && len(times) < syncsMax && (times == nil || time.Since(began) < syncTimeMax); {
-		start := time.Now()
-		if err = write(len(times)); err == nil {
-			err = f.Datasync()
-		}
-		times = append(times, time.Since(start))
-	}
-	return times, err
 }

@@ -129,7 +129,7 @@ func TestStoreThatNeedsItsTier(t *testing.T) {
 
 func TestNewMachine(t *testing.T) {
 	dir := t.TempDir()
-	expect(t, run(t, "--store "+dir+"/new"), "store ok", "\ndisk ", " median ", "\nopen files ", "\nmemory ", "ports ok",
+	expect(t, run(t, "--store "+dir+"/new"), "store ok", "\ndisk ", "one blocking sender reaches at most", "\nopen files ", "\nmemory ", "ports ok",
 		"advertised address warn clients are told 127.0.0.1:0 (bindAddress); remote clients cannot reach")
 	if left, _ := os.ReadDir(dir); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
@@ -225,7 +225,7 @@ func TestDiskVerdicts(t *testing.T) {
 	d.checkDisks(1 << 30)
 	expect(t, lines(t, d.findings), "unexpired messages would be deleted")
 
-	d = newDoctor(t, disk{}, "flushDiskType=SYNC_FLUSH")
+	d = newDoctor(t, disk{})
 	for _, kind := range []string{"tmpfs", "btrfs", "zfs"} {
 		d.checkFileSystem("/data", kind, true)
 		expect(t, lines(t, d.findings), "file system warn /data is on "+kind)
@@ -233,9 +233,14 @@ func TestDiskVerdicts(t *testing.T) {
 	d.checkSync()
 	d.judgeSync([]time.Duration{time.Millisecond})
 	d.judgeSync([]time.Duration{20 * time.Millisecond})
-	d.judgeSync([]time.Duration{time.Second, time.Millisecond, time.Millisecond})
-	expect(t, lines(t, d.findings), "file system warn", "sync latency fail input/output error", "ok median 1ms", "warn median 20ms",
-		"warn median 1ms, maximum 1s in 3 syncs; the device stalls")
+	d.judgeSync([]time.Duration{time.Millisecond, time.Millisecond, time.Second})
+	expect(t, lines(t, d.findings), "file system warn", "sync latency fail input/output error", "ok a sync takes 1ms, ",
+		"warn a sync takes 20ms, ", "at most 50 messages a second", "flushDiskType=ASYNC_FLUSH",
+		"warn a sync takes 1ms, ", "the slowest of 3 syncs took 1s, so the device stalls")
+
+	d = newDoctor(t, disk{}, "flushDiskType=ASYNC_FLUSH")
+	d.judgeSync([]time.Duration{20 * time.Millisecond})
+	expect(t, lines(t, d.findings), "sync latency ok a sync takes 20ms, ")
 }
 
 func TestLogOnTheRootFileSystemIsReported(t *testing.T) {

@@ -23,7 +23,8 @@ type tree struct {
 
 const foundation = "internal/account internal/budget internal/config internal/linked internal/loop internal/message internal/stagetime " +
 	"internal/allowlist internal/buffer internal/catalog internal/diagnosis internal/shell internal/shrink internal/sysio " +
-	"internal/dataformat internal/nested internal/stalls internal/terminal internal/textfile internal/tlsconfig internal/weakmap "
+	"internal/dataformat internal/nested internal/stalls internal/terminal internal/textfile internal/tlsconfig internal/weakmap " +
+	"internal/syncprobe "
 
 // trees is the import graph of the non-test code.
 var trees = map[string]tree{
@@ -47,6 +48,7 @@ var trees = map[string]tree{
 	"internal/shrink":     {},
 	"internal/stagetime":  {},
 	"internal/stalls":     {imports: "internal/stagetime internal/sysio"},
+	"internal/syncprobe":  {imports: "internal/sysio"},
 	"internal/proxyproto": {},
 	"internal/terminal":   {},
 	"internal/textfile":   {},
@@ -85,7 +87,7 @@ var trees = map[string]tree{
 		"internal/budget internal/diagnosis internal/message internal/plural internal/stagetime " +
 		"internal/stalls internal/sysio internal/uplot perf wire"},
 	"bench": {imports: "broker/filter internal/exit internal/loop internal/message internal/stagetime internal/sysio internal/uplot " +
-		"internal/stalls internal/terminal wire wire/client"},
+		"internal/stalls internal/syncprobe internal/terminal wire wire/client"},
 	"store": {imports: foundation + "internal/plural", layers: []string{
 		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
@@ -121,7 +123,7 @@ var trees = map[string]tree{
 		"tests/protocols tests/services",
 	}},
 	"node": {imports: foundation + "broker broker/* broker/*/* node/* node/*/* flush netio perf " +
-		"store store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
+		"store store/format store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
 	"cli": {
 		imports: foundation +
 			"admin admin/changetable bench broker/* broker/*/* dispatch netio node perf " +

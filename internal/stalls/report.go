@@ -63,6 +63,9 @@ type Report struct {
 	// Longest has the ten longest stalls of each cause since the start, and its three longest in
 	// each of the last 24 hours. The longest comes first.
 	Longest []Stall `json:"longest"`
+	// SyncTime is how long a sync of the log usually takes. A disk that is always slow causes no
+	// stall, so only this field shows it. It is 0 unless sends wait for syncs.
+	SyncTime time.Duration `json:"syncTimeNanos,omitempty"`
 }
 
 // Count returns the number of stalls of all causes.
