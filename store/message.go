@@ -17,6 +17,11 @@ const dispatchWaitMax = 5 * time.Second
 func (s *Store) ReadMessage(
 	phy message.PhyOffset, v *message.View, caughtUp func(end message.PhyOffset, deadline time.Time) error,
 ) ([]byte, error) {
+	// A send with WAIT=false gets its offset before its record is confirmed, and its producer may
+	// commit the transaction at once. After a timeout, ReadRecord rejects the offset.
+	if phy >= s.Confirmed() && phy < s.Wrote() {
+		_ = caughtUp(phy+1, time.Now().Add(dispatchWaitMax))
+	}
 	record, err := s.ReadRecord(nil, phy, v)
 	if tier := s.tier.Load(); err != nil && tier != nil && phy < s.MinPhy() {
 		if record, err = (*tier).Message(phy); err != nil {

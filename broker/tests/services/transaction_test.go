@@ -17,7 +17,7 @@ import (
 // Every outcome of a transaction, in both flush modes. The half message is invisible until the
 // commit, which preserves its content.
 func TestTransactionsEndToEnd(t *testing.T) {
-	for _, mode := range []string{"flushDiskType=ASYNC_FLUSH", SyncFlush} {
+	for _, mode := range []string{AsyncFlush, SyncFlush} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", mode, enc), func(t *testing.T) {
 				// In real time, a stall before the end of a transaction would add a check.
@@ -199,5 +199,24 @@ func TestOnewayCommitRespectsAccessAndOrder(t *testing.T) {
 		time.Sleep(time.Millisecond)
 		owner.End(last, message.SysFlagTransactionCommit)
 		testutil.Equal(t, "delivered", fmt.Sprint(b.Admin.Drain("T", 0, 0, 1)), "[last]")
+	})
+}
+
+// With WAIT=false the producer learns the offset of its half message before the sync. If the broker
+// rejected the commit for that reason, the message would come only after the next check.
+func TestACommitThatOvertakesTheSyncOfItsHalfMessageTakesEffect(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		b := Start(t, OnDisk(disk))
+		c := Transactional{Client: Dial(t, b.Addr, wire.EncodingJSON)}
+		c.CreateTopic("Tx", 1)
+		disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(200 * time.Millisecond) }})
+
+		half := c.Begin("Tx", 0, "commit", "WAIT\x01false\x02")
+		testutil.Equal(t, "the half message is synced", int64(b.Store.Flushed()) > half.CommitLogOffset, false)
+		c.End(half, message.SysFlagTransactionCommit)
+		time.Sleep(time.Second)
+		testutil.Equal(t, "the committed messages", b.Store.Queue("Tx", 0).Max(), 1)
 	})
 }
