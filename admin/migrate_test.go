@@ -57,6 +57,22 @@ func TestMigrationChecks(t *testing.T) {
 	}
 }
 
+// The two brokers have different defaults, so the same broker.conf can give them different modes.
+func TestMigrationWarnsOfAnotherFlushMode(t *testing.T) {
+	for _, c := range []struct{ master, successor, verdict, detail string }{
+		{"ASYNC_FLUSH", "SYNC_FLUSH", CheckWarning, "sends will survive a power cut but wait for its disk"},
+		{"SYNC_FLUSH", "ASYNC_FLUSH", CheckWarning, "set it to SYNC_FLUSH, as on the master"},
+		{"SYNC_FLUSH", "SYNC_FLUSH", CheckPassed, "agrees with the master"},
+	} {
+		master, successor := migrantWith("flushDiskType="+c.master), migrantWith("flushDiskType="+c.successor)
+		l := &checklist{Migration: &Migration{master: master, successor: successor}}
+		l.checkKeys()
+		if len(l.found) != 1 || l.found[0].Verdict != c.verdict || !strings.Contains(l.found[0].Detail, c.detail) {
+			t.Errorf("%+v: found %+v", c, l.found)
+		}
+	}
+}
+
 func TestSuccessorThatHasLostRecordsStaysPaused(t *testing.T) {
 	m := &Migration{master: migrantWith(pauseKey + "=1000000000000005016;commitLogMaxOffset=499")}
 	if step, _ := m.finish(t.Context()); step.State != MigrationRefused || !strings.Contains(step.Detail, "had 500 bytes") {

@@ -216,9 +216,15 @@ func (l *checklist) checkKeys() {
 	for _, key := range strings.Fields("brokerClusterName mappedFileSizeCommitLog messageDelayLevel fileReservedTime") {
 		differs(CheckFailed, key)
 	}
-	for _, key := range strings.Fields("flushDiskType minInSyncReplicas maxMessageSize timerMaxDelaySec " +
+	for _, key := range strings.Fields("minInSyncReplicas maxMessageSize timerMaxDelaySec " +
 		"autoCreateTopicEnable autoCreateSubscriptionGroup transactionTimeOut enableRetryTopicV2") {
 		differs(CheckWarning, key)
+	}
+	if master.settings["flushDiskType"] == config.AsyncFlush && next.settings["flushDiskType"] == config.SyncFlush {
+		l.add("keys", CheckWarning, "%s has flushDiskType=SYNC_FLUSH, so sends will survive a power cut but wait for its disk; "+
+			"if your senders need the master's speed instead, set it to ASYNC_FLUSH", next.Addr)
+	} else {
+		differs(CheckWarning, "flushDiskType")
 	}
 	if master.settings["brokerRole"] == config.SyncMaster && !master.hasController() {
 		l.add("keys", CheckWarning, "the new master begins without a slave, so as a SYNC_MASTER it would fail sends; "+
