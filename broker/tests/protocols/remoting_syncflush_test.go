@@ -273,7 +273,8 @@ func TestFullDiskRejectsAndRecovers(t *testing.T) {
 	t.Parallel()
 	fsys := faultfs.New()
 	fsys.SetCapacity(64<<20, 0)
-	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles))
+	// By default the full disk would delete the first message, for which no group is waiting.
+	b := Start(t, OnDiskAt(fsys, "store"), With(SmallFiles, "cleanFileForciblyEnable=false"))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	c.MustSend(SendHeader("Full", 0, ""), []byte("before"))
 	c.Drain("Full", 0, 0, 1) // wait for dispatch, which also needs space
