@@ -17,7 +17,8 @@ import (
 // offsets are moved back so that it gets the next message.
 func TestNoOffsetIsAheadOfItsQueueAfterAPowerCut(t *testing.T) {
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "/s"), With(AsyncFlush, SmallFiles, "flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000"))
+	b := Start(t, OnDiskAt(fsys, "/s"), With(AsyncFlush, SmallFiles),
+		With("flushIntervalCommitLog=3600000", "flushCommitLogThoroughInterval=3600000"))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	c.CreateTopic("Cut", 2)
 	b.Parts().State.Stop() // saving a file would sync the messages too

@@ -16,7 +16,8 @@ import (
 func TestAStalledDiskLetsASlowedSenderDeliverItsBacklog(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
-	b, c := Start(t, OnDisk(disk), With(AsyncFlush, "mappedFileSizeCommitLog=33554432", "peregrine.unflushedMaxBytes=25165824")).ConnectWithTopic()
+	b, c := Start(t, OnDisk(disk), With(AsyncFlush),
+		With("mappedFileSizeCommitLog=33554432", "peregrine.unflushedMaxBytes=25165824")).ConnectWithTopic()
 	disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Gate: NewGate(t)})
 	for range 25 { // just past the acceptable backlog, which is half of the limit
 		c.MustSend(SendHeader("T", 0, ""), make([]byte, 512<<10))

@@ -13,7 +13,8 @@ import (
 func TestFlushModeChangesAtRunTime(t *testing.T) {
 	t.Parallel()
 	fsys := faultfs.New()
-	b := Start(t, OnDiskAt(fsys, "store"), With(AsyncFlush, SmallFiles, "flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
+	b := Start(t, OnDiskAt(fsys, "store"), With(AsyncFlush, SmallFiles),
+		With("flushIntervalCommitLog=60000", "flushCommitLogThoroughInterval=60000"))
 	c, admin := Dial(t, b.Addr, wire.EncodingJSON), Dial(t, b.Addr, wire.EncodingJSON)
 	c.MustSend(SendHeader("T", 0, ""), []byte("first"))
 	admin.ExpectReply(0, wire.RequestUpdateBrokerConfig, nil, SyncFlush)

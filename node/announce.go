@@ -29,7 +29,7 @@ func (n *Node) probeSync() time.Duration {
 	if !n.cfg.SyncFlushed() {
 		return 0
 	}
-	// If a crash leaves the file in the directory of the log, the store knows its name and removes it.
+	// If a crash leaves a file of this name in the directory of the log, the store removes it.
 	path := filepath.Join(syncprobe.ExistingDir(n.machine.FS, n.cfg.CommitLogDir()), format.ProbeName)
 	times, err := syncprobe.Measure(n.machine.FS, path, probeSyncs, probeTimeMax)
 	if err != nil {

@@ -56,5 +56,5 @@ func TestTheStartAndStallsSayWhatABlockingSenderCanReach(t *testing.T) {
 
 	s.node.syncTime = 40 * time.Millisecond
 	s.node.announce(io.Discard, "", 0)
-	s.printed(&s.log, `(WARN.*the disk syncs slowly.*at most 25 messages a second)`)
+	s.printed(&s.log, `(WARN.*the disk syncs slowly.*at most about 25 messages a second)`)
 }

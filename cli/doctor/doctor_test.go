@@ -129,7 +129,7 @@ func TestStoreThatNeedsItsTier(t *testing.T) {
 
 func TestNewMachine(t *testing.T) {
 	dir := t.TempDir()
-	expect(t, run(t, "--store "+dir+"/new"), "store ok", "\ndisk ", "one blocking sender reaches at most", "\nopen files ", "\nmemory ", "ports ok",
+	expect(t, run(t, "--store "+dir+"/new"), "store ok", "\ndisk ", " a sync takes ", "\nopen files ", "\nmemory ", "ports ok",
 		"advertised address warn clients are told 127.0.0.1:0 (bindAddress); remote clients cannot reach")
 	if left, _ := os.ReadDir(dir); len(left) > 0 {
 		t.Errorf("left behind: %v", left)
@@ -235,7 +235,7 @@ func TestDiskVerdicts(t *testing.T) {
 	d.judgeSync([]time.Duration{20 * time.Millisecond})
 	d.judgeSync([]time.Duration{time.Millisecond, time.Millisecond, time.Second})
 	expect(t, lines(t, d.findings), "file system warn", "sync latency fail input/output error", "ok a sync takes 1ms, ",
-		"warn a sync takes 20ms, ", "at most 50 messages a second", "flushDiskType=ASYNC_FLUSH",
+		"warn a sync takes 20ms, ", "at most about 50 messages a second", "flushDiskType=ASYNC_FLUSH",
 		"warn a sync takes 1ms, ", "the slowest of 3 syncs took 1s, so the device stalls")
 
 	d = newDoctor(t, disk{}, "flushDiskType=ASYNC_FLUSH")

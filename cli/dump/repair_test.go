@@ -72,7 +72,7 @@ func opened(t *testing.T, fsys *faultfs.FS) *store.Store {
 
 func repairConfig(t *testing.T) *config.Config {
 	t.Helper()
-	// The fixtures append and dispatch without a flusher, so their records must not wait for a sync.
+	// The fixtures append and dispatch without a flusher, so their records must wait for no sync.
 	o, err := parseDump(append([]string{"--repair", "--store", repairRoot, "flushDiskType=ASYNC_FLUSH"}, repairSizes...))
 	if err != nil {
 		t.Fatal(err)

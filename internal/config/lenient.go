@@ -222,9 +222,9 @@ func (k Key) interpret(s Setting) (text, warning string) {
 	case k.Name == "flushDiskType" && s.Value == "ASYNC":
 		return AsyncFlush, "expected " + k.Expect() + "; using ASYNC_FLUSH, as Apache does"
 	case k.Name == "flushDiskType":
-		// Apache reads SYNC as its default, ASYNC_FLUSH. The error tells the user about that mistake.
+		// SYNC stays an error, so that the user learns that Apache has read it as ASYNC_FLUSH.
 	case k.Values != nil && slices.Contains(strings.Split(k.Default, "_"), s.Value) && s.Value != k.Default:
-		// A word of the default, such as MASTER for brokerRole, asks for no more than the default gives.
+		// A word of the default, such as MASTER, asks for no more than the default gives.
 		return useDefault("expected " + k.Expect())
 	}
 	return s.Value, ""

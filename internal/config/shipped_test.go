@@ -13,7 +13,8 @@ import (
 const deployDir = "../../deploy"
 
 func TestShippedConfigurationsWaitForTheSync(t *testing.T) {
-	for _, file := range []string{"package/broker.conf", "rocketmq/conf/broker.conf", "cluster/n0.conf", "cluster/n1.conf", "cluster/n2.conf"} {
+	files := []string{"package/broker.conf", "rocketmq/conf/broker.conf", "cluster/n0.conf", "cluster/n1.conf", "cluster/n2.conf"}
+	for _, file := range files {
 		for _, layout := range []string{"", LayoutImage} {
 			env := func(name string) string { return map[string]string{LayoutEnv: layout}[name] }
 			c, _, err := Cmdline.Load([]string{"-c", filepath.Join(deployDir, file)}, env, os.ReadFile)

@@ -32,7 +32,7 @@ type StoreConfig struct {
 
 	MaxMessageSize int `key:"maxMessageSize" default:"4194304" unit:"bytes" range:"1..2147418111" reload:"yes" doc:"maximum body size; frames are limited to 16 MiB regardless"`
 
-	FlushDiskType                     string `key:"flushDiskType" default:"SYNC_FLUSH" values:"ASYNC_FLUSH|SYNC_FLUSH" guard:"yes" reload:"yes" important:"yes" doc:"SYNC_FLUSH replies after a sync, ASYNC_FLUSH before it"`
+	FlushDiskType                     string `key:"flushDiskType" default:"SYNC_FLUSH" values:"ASYNC_FLUSH|SYNC_FLUSH" guard:"yes" reload:"yes" important:"yes" doc:"SYNC_FLUSH replies after a sync"`
 	FlushIntervalCommitLog            int64  `key:"flushIntervalCommitLog" default:"500" unit:"ms" range:"1..3600000" reload:"yes" important:"yes" doc:"ASYNC_FLUSH: check interval, if under 100 ms"`
 	FlushCommitLogTimed               bool   `key:"flushCommitLogTimed" default:"true" reload:"yes" important:"yes" pending:"flush wakeups" doc:"ASYNC_FLUSH: flush on a timer and ignore wakeups"`
 	FlushCommitLogLeastPages          int    `key:"flushCommitLogLeastPages" default:"4" unit:"pages of 4096 bytes" range:"0..262144" reload:"yes" doc:"ASYNC_FLUSH: minimum dirty pages to flush"`

@@ -25,7 +25,7 @@ const Slow = 10 * time.Millisecond
 // and how to avoid the wait.
 func Describe(syncTime time.Duration) string {
 	syncTime = max(syncTime.Round(time.Microsecond), time.Microsecond)
-	return fmt.Sprintf("a sync takes %v, so with SYNC_FLUSH one blocking sender reaches at most %.0f messages a second; "+
+	return fmt.Sprintf("a sync takes %v, so with SYNC_FLUSH one blocking sender reaches at most about %.0f messages a second; "+
 		"with flushDiskType=ASYNC_FLUSH no send waits for the disk, but a power cut can lose acknowledged messages",
 		syncTime, math.Ceil(1/syncTime.Seconds()))
 }

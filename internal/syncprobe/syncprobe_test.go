@@ -13,9 +13,9 @@ import (
 )
 
 func TestDescribeGivesTheTimeTheRateAndTheKey(t *testing.T) {
-	testutil.Contains(t, "the sentence", Describe(1250*time.Microsecond+300), "takes 1.25ms,", "at most 800 messages a second",
+	testutil.Contains(t, "the sentence", Describe(1250*time.Microsecond+300), "takes 1.25ms,", "at most about 800 messages a second",
 		"flushDiskType=ASYNC_FLUSH")
-	testutil.Contains(t, "the sentence for no time", Describe(0), "at most 1000000 messages")
+	testutil.Contains(t, "the sentence for no time", Describe(0), "at most about 1000000 messages")
 }
 
 func TestMeasureEndsAtItsCountOrItsLimit(t *testing.T) {
