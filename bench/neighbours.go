@@ -262,12 +262,16 @@ func (o *neighboursOptions) measure(ctx context.Context, n *Neighbour, notes io.
 	}
 	control := o.newApplication("control", o.control, o.controlGRPC)
 	if o.control == "" {
-		listener, err := startRelay()
+		relay, err := newRelay("127.0.0.1:0", "")
 		if err != nil {
 			return nil, err
 		}
-		defer listener.Close()
-		control.opts.Addr = listener.Addr().String()
+		// The relay outlives ctx, so that the control gets its last responses after an interrupt.
+		// If the relay fails, the control reports its lost connections.
+		relaying, stop := context.WithCancel(context.Background())
+		defer stop()
+		go func() { _ = relay.serve(relaying) }()
+		control.opts.Addr = relay.addr
 		control.opts.Protocol = ProtocolPull
 		control.opts.Security = client.Security{}
 		control.opts.cleanup = nil

@@ -8,6 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// openDirect makes the writes to a file bypass the page cache.
+const openDirect = unix.O_DIRECT
+
 // event reports that a connection is ready.
 type event unix.EpollEvent
 

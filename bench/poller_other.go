@@ -4,6 +4,9 @@ package bench
 
 import "golang.org/x/sys/unix"
 
+// openDirect is 0, because only Linux has O_DIRECT.
+const openDirect = 0
+
 // event reports that a connection is ready.
 type event struct {
 	conn  int

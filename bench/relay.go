@@ -1,26 +1,46 @@
 package bench
 
 import (
-	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
 	"net"
 	"slices"
-	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
-// relayQueueBytesMax bounds the records of a queue without a consumer. They must fit one response.
-const relayQueueBytesMax = 8 << 20
+const (
+	// relayQueueBytesMax bounds the undelivered records of a queue. They must fit one response.
+	relayQueueBytesMax = 8 << 20
+	relayQueuesMax     = 64
+	// relayStopInterval is how often an idle relay looks whether it has to stop.
+	relayStopInterval = 50 * time.Millisecond
+)
 
-// relay passes each message of the small application to the next pull of its queue, and then
-// forgets it. It does the least that a broker could do, so its latency is that of the machine.
+// relay passes each message to the next pull of its queue, and then forgets it. It does the least
+// that a broker could do, so its latency is that of the machine, and with a log that of the disk.
+//
+// One goroutine reads all that has arrived, makes the messages durable with one write if there is a
+// log, and then answers the sends and the held pulls.
 type relay struct {
+	addr string
 	host message.Host
+	log  *relayLog // nil if the relay stores nothing
 
-	mu     sync.Mutex // guards the rest
-	queues [applicationQueues]relayQueue
-	out    []byte
+	poll     *poller
+	conns    []*conn // by index; the first is the listener
+	answered []*conn // those with responses to write
+	queues   [relayQueuesMax]relayQueue
+	decoder  wire.Decoder
+	request  wire.Command
 }
 
 type relayQueue struct {
@@ -28,118 +48,228 @@ type relayQueue struct {
 	next    int64  // offset of the next message
 
 	// The held pull, unless consumer is nil.
-	consumer net.Conn
+	consumer *conn
 	encoding wire.Encoding
 	opaque   int32
 }
 
-// startRelay accepts connections on a free loopback port until the listener is closed. Each is
-// served until its client closes it.
-func startRelay() (net.Listener, error) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+func relayCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "relay", Short: "Serve sends and pulls with the least possible work, as a floor for a broker's figures"}
+	listen := cmd.Flags().String("listen", "127.0.0.1:10931", "where to accept connections, host:port")
+	dir := cmd.Flags().String("dir", "", "make each message durable in this directory before answering; by default nothing is stored")
+	return withRun(cmd, func(ctx context.Context, stdout, _ io.Writer) error {
+		s, err := newRelay(*listen, *dir)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(stdout, "the relay listens on", s.addr)
+		return s.serve(ctx)
+	})
+}
+
+// newRelay listens on addr. The relay is durable unless dir is empty. The caller must call serve.
+func newRelay(addr, dir string) (_ *relay, err error) {
+	listener, err := net.Listen("tcp", addr)
 	if err != nil {
 		return nil, err
 	}
-	s := &relay{host: message.HostOf(listener.Addr().(*net.TCPAddr).AddrPort())}
-	go func() {
-		for {
-			socket, err := listener.Accept()
-			if err != nil {
-				// The error needs no report here, because a client that is not served reports its
-				// own failure.
-				return
-			}
-			go s.serve(socket)
-		}
-	}()
-	return listener, nil
+	defer listener.Close()
+	s := &relay{addr: listener.Addr().String(), host: message.HostOf(listener.Addr().(*net.TCPAddr).AddrPort())}
+	s.poll, err = newPoller()
+	if err != nil {
+		return nil, err
+	}
+	if err = s.watchListener(listener.(*net.TCPListener)); err == nil && dir != "" {
+		s.log, err = openRelayLog(dir)
+	}
+	if err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
 }
 
-func (s *relay) serve(socket net.Conn) {
-	defer socket.Close()
-	frames := bufio.NewScanner(socket)
-	frames.Buffer(make([]byte, readBufferBytes), readBufferBytes)
-	frames.Split(func(data []byte, _ bool) (int, []byte, error) {
-		frame, size, err := wire.SplitFrame(data)
-		if frame == nil {
-			size = 0
+func (s *relay) watchListener(listener *net.TCPListener) error {
+	file, err := listener.File()
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	fd, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.SetNonblock(fd, true), s.watch(fd))
+}
+
+// watch takes over a descriptor, in the place of a closed connection if there is one.
+func (s *relay) watch(fd int) error {
+	index := slices.IndexFunc(s.conns, func(c *conn) bool { return c.state == connDown })
+	if index < 0 {
+		index = len(s.conns)
+		s.conns = append(s.conns, nil)
+	}
+	c := &conn{index: index, fd: fd, state: connUp}
+	s.conns[index] = c
+	return errors.Join(s.poll.add(c), s.poll.watch(c, false))
+}
+
+func (s *relay) close() {
+	for _, c := range s.conns {
+		c.disconnect()
+	}
+	s.poll.close()
+	if s.log != nil {
+		s.log.close()
+	}
+}
+
+// serve runs until ctx ends or the disk fails, and then closes the relay.
+func (s *relay) serve(ctx context.Context) error {
+	defer s.close()
+	for ctx.Err() == nil {
+		events, err := s.poll.wait(int64(relayStopInterval))
+		for _, e := range events {
+			if c := s.conns[e.index()]; c.index == 0 {
+				err = cmp.Or(err, s.accept(c))
+			} else if !s.read(c) {
+				c.disconnect()
+			}
 		}
-		return size, frame, err
-	})
-	var decoder wire.Decoder
-	var cmd wire.Command
-	for frames.Scan() {
-		if decoder.Decode(frames.Bytes(), &cmd) != nil || !s.handle(socket, &cmd) {
-			return
+		if err == nil && s.log != nil {
+			err = s.log.sync()
+		}
+		if err != nil {
+			return err
+		}
+		s.answer()
+	}
+	return nil
+}
+
+func (s *relay) accept(listener *conn) error {
+	fd, _, err := unix.Accept(listener.fd)
+	if err == unix.EAGAIN || err == unix.ECONNABORTED {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("accept a connection: %w", err)
+	}
+	unix.CloseOnExec(fd)
+	// The socket blocks, so that the relay needs no buffer for the responses of a slow client.
+	return errors.Join(unix.SetNonblock(fd, false), unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), s.watch(fd))
+}
+
+// read handles the requests that have arrived. It returns false if the connection is to be closed.
+func (s *relay) read(c *conn) bool {
+	c.reserve(readBufferBytes)
+	n, err := unix.Read(c.fd, c.rx[c.rxTo:])
+	if n <= 0 {
+		return err == unix.EINTR
+	}
+	c.rxTo += n
+	s.answered = append(s.answered, c)
+	for {
+		frame, size, err := wire.SplitFrame(c.rx[c.rxFrom:c.rxTo])
+		if err != nil {
+			return false
+		}
+		if frame == nil {
+			c.reserve(size)
+			return true
+		}
+		c.rxFrom += size
+		if s.decoder.Decode(frame, &s.request) != nil || !s.handle(c, &s.request) {
+			return false
 		}
 	}
 }
 
 // handle returns false if the connection is to be closed.
-func (s *relay) handle(socket net.Conn, cmd *wire.Command) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (s *relay) handle(c *conn, cmd *wire.Command) bool {
+	code, header := wire.ResponseSuccess, any(nil)
 	switch wire.RequestCode(cmd.Code) {
 	case wire.RequestSendMessageV2:
-		return s.send(socket, cmd)
+		if !s.store(cmd) {
+			return false
+		}
 	case wire.RequestPullMessage:
-		return s.pull(socket, cmd)
+		return s.hold(c, cmd)
 	case wire.RequestGetMinOffset, wire.RequestGetMaxOffset:
-		s.respond(socket, cmd, wire.ResponseSuccess, wire.OffsetResponseHeader{})
+		var h wire.TopicQueueRequestHeader
+		if wire.DecodeHeader(cmd, &h) != nil || uint32(h.QueueID) >= relayQueuesMax {
+			return false
+		}
+		// A run asks where the queue ends before its consumer begins there.
+		q := &s.queues[h.QueueID]
+		*q = relayQueue{next: q.next, records: q.records[:0]}
+		header = wire.OffsetResponseHeader{Offset: q.next}
 	default:
-		s.respond(socket, cmd, wire.ResponseRequestCodeNotSupported, nil)
+		code = wire.ResponseRequestCodeNotSupported
 	}
+	c.tx = wire.AppendResponse(c.tx, cmd.Encoding, cmd.Opaque, code, "", header, nil)
 	return true
 }
 
-func (s *relay) respond(socket net.Conn, cmd *wire.Command, code wire.ResponseCode, header any) {
-	s.out = wire.AppendResponse(s.out[:0], cmd.Encoding, cmd.Opaque, code, "", header, nil)
-	// If the write fails, the next read from this socket fails too and ends the connection.
-	_, _ = socket.Write(s.out)
-}
-
-func (s *relay) send(socket net.Conn, cmd *wire.Command) bool {
+func (s *relay) store(cmd *wire.Command) bool {
 	var h wire.SendMessageHeader
-	if h.DecodeV2(cmd) != nil || uint32(h.QueueID) >= applicationQueues {
+	if h.DecodeV2(cmd) != nil || uint32(h.QueueID) >= relayQueuesMax {
 		return false
 	}
 	q := &s.queues[h.QueueID]
-	record := message.Record{Topic: []byte(DefaultTopic), Body: cmd.Body, BodyCRC: message.BodyCRC(cmd.Body),
+	record := message.Record{Topic: h.Topic, Body: cmd.Body, BodyCRC: message.BodyCRC(cmd.Body),
 		QueueOffset: message.QueueOffset(q.next), BornHost: s.host, StoreHost: s.host}
-	start, size := len(q.records), record.Size()
-	if start+size > relayQueueBytesMax {
-		return false
+	size := record.Size()
+	if len(q.records)+size > relayQueueBytesMax {
+		// The queue has no consumer, or a consumer that will report the messages that it has
+		// missed.
+		q.records = q.records[:0]
 	}
+	start := len(q.records)
 	q.records = slices.Grow(q.records, size)[:start+size]
 	record.EncodeTo(q.records[start:])
 	q.next++
-	s.respond(socket, cmd, wire.ResponseSuccess, nil)
-	s.deliver(q)
+	if s.log != nil {
+		s.log.append(q.records[start:])
+	}
 	return true
 }
 
-func (s *relay) pull(socket net.Conn, cmd *wire.Command) bool {
+func (s *relay) hold(c *conn, cmd *wire.Command) bool {
 	var h wire.PullMessageHeader
-	if h.Decode(cmd) != nil || uint32(h.QueueID) >= applicationQueues {
+	if h.Decode(cmd) != nil || uint32(h.QueueID) >= relayQueuesMax {
 		return false
 	}
 	q := &s.queues[h.QueueID]
-	q.consumer = socket
+	q.consumer = c
 	q.encoding = cmd.Encoding
 	q.opaque = cmd.Opaque
-	s.deliver(q)
 	return true
 }
 
-func (s *relay) deliver(q *relayQueue) {
-	if q.consumer == nil || len(q.records) == 0 {
-		return
+// answer writes the responses to the sends, and to the held pulls that have messages.
+func (s *relay) answer() {
+	for i := range s.queues {
+		q := &s.queues[i]
+		if c := q.consumer; c != nil && len(q.records) > 0 {
+			found := wire.PullMessageResponse{NextBeginOffset: q.next, MaxOffset: q.next}
+			c.tx = wire.AppendPullResponse(c.tx, q.encoding, q.opaque, wire.ResponseSuccess, "FOUND", &found, len(q.records))
+			c.tx = append(c.tx, q.records...)
+			s.answered = append(s.answered, c)
+			q.consumer = nil
+			q.records = q.records[:0]
+		}
 	}
-	found := wire.PullMessageResponse{NextBeginOffset: q.next, MaxOffset: q.next}
-	s.out = wire.AppendPullResponse(s.out[:0], q.encoding, q.opaque, wire.ResponseSuccess, "FOUND", &found, len(q.records))
-	s.out = append(s.out, q.records...)
-	// If the write fails, the consumer reports the messages that it has missed.
-	_, _ = q.consumer.Write(s.out)
-	q.consumer = nil
-	q.records = q.records[:0]
+	for _, c := range s.answered {
+		for c.state == connUp && c.unsent() > 0 {
+			n, err := unix.Write(c.fd, c.tx[c.txFrom:])
+			c.txFrom += max(n, 0)
+			if err != nil && err != unix.EINTR {
+				c.disconnect()
+			}
+		}
+		c.tx = c.tx[:0]
+		c.txFrom = 0
+	}
+	s.answered = s.answered[:0]
 }
