@@ -210,7 +210,6 @@ func (l *CommitLog) prepare(batch []Message) {
 			}
 			m.bytes = m.Size()
 			total += int64(m.bytes)
-			l.zeroPause.noteRecord(int64(m.bytes))
 			if err := l.check(m); err != nil && bad == nil {
 				bad = err
 			}

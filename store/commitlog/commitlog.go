@@ -115,11 +115,10 @@ type CommitLog struct {
 	removing    chan struct{}
 	removedFrom string // the directory of the last removal, until it is synced
 
-	alloc     *allocator
-	prefault  *prefaulter
-	prewrite  *prewriter
-	zeroPause zeroPause
-	fdCache   *base.FileCache
+	alloc    *allocator
+	prefault *prefaulter
+	prewrite *prewriter
+	fdCache  *base.FileCache
 
 	pacer *base.Pacer
 	// prefetches has the reads that are in flight or wait for the Pacer. It maps a Range to a
@@ -385,7 +384,7 @@ func (l *CommitLog) Tick(hotBytes int64) (closed int) {
 	}
 	l.recentFrom.Store(int64(l.tickedAt))
 	l.tickedAt = l.Wrote()
-	l.zeroPause.tick()
+	l.prewrite.noteGrowth(int64(l.tickedAt) - l.recentFrom.Load())
 	l.residency.readClock()
 	l.moveHotWindow(hotBytes)
 	l.probeHealth()

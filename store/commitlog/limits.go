@@ -36,22 +36,17 @@ const (
 	allocateRoomShare = 8
 	// allocateWaitMax is how long an append waits for the allocator, as in Apache RocketMQ.
 	allocateWaitMax = 5 * time.Second
-	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. More gains nothing, and the pages may
-	// be evicted before they are used.
-	prewriteBytes = 64 << 20
-	// The prewriter pauses while bulkRateMin bytes a second, an eighth of a volume with 125 MB/s,
-	// are in records of bulkRecordBytes or in syncs of bulkSyncBytes. On that volume, the zeros for
-	// such a sync take longer than the update of the metadata that they save.
-	bulkRateMin     = 16 << 20
-	bulkRecordBytes = 8 << 10
-	bulkSyncBytes   = 256 << 10
-	// After slowTicksMax slow seconds in such a pause, the zeros return for heldTicksMax seconds. A
-	// shorter slowdown is more often a gap in the traffic.
-	slowTicksMax = 3
-	heldTicksMax = 60
-	// prewriteStepBytes is the size of one prewrite. It is small because a log sync may queue after
-	// it.
-	prewriteStepBytes = 256 << 10
+	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. The zeros delay the sends while they are
+	// written, so a longer lead would slow the first seconds after a start or after a pause.
+	prewriteBytes = 8 << 20
+	// The prewriter pauses while the last backlogSamples syncs have had a mean backlog of
+	// bulkBacklogBytes. On a volume with 125 MB/s and a latency of 0.6 ms, that many zeros take as
+	// long as the update of the metadata that they save.
+	bulkBacklogBytes = 192 << 10
+	backlogSamples   = 16
+	// prewriteStepBytes is the size of one prewrite. Each step makes a sync of the log wait for the
+	// file system's journal, so steps should be rare. But that sync may also queue behind the step.
+	prewriteStepBytes = 512 << 10
 	// lockedFilesMax is how many files of the log are locked into memory: the one being written and
 	// the next.
 	lockedFilesMax = 2

@@ -17,7 +17,7 @@ import (
 // time of a sync that producers wait for.
 //
 // With SYNC_FLUSH it stays prewriteBytes ahead, at the cost of writing every byte twice, for as
-// long as that pays; see zeroPause. It does nothing if the files are so small that they end inside
+// long as that pays; see noteBacklog. It does nothing if the files are so small that they end inside
 // the prefault window.
 //
 // With warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) it writes all allocated files,
@@ -36,6 +36,7 @@ type prewriter struct {
 
 	written     atomic.Int64 // end of the prewritten range
 	lockedBytes atomic.Int64
+	backlog     atomic.Int64 // see noteBacklog
 
 	// Owned by the prewriter's goroutine.
 	side   sideView
@@ -56,6 +57,28 @@ func newPrewriter(l *CommitLog) *prewriter {
 }
 
 func (w *prewriter) isOn() bool { return w.l.set.Warm || w.l.isSyncFlush() }
+
+// noteBacklog follows each sync, with the bytes that were waiting for it or for the next sync.
+//
+// Zeros save each sync the same time, but cost as many bytes as the log has. When much is waiting,
+// the syncs are bound by the device's bandwidth and not by its latency, and the zeros would take
+// half of that bandwidth. So they pause while the mean backlog is large. That also happens when
+// the zeros themselves overload the device.
+//
+// hot: 0 allocs
+func (w *prewriter) noteBacklog(bytes int64) {
+	mean := w.backlog.Load()
+	// The cap keeps one stall of the disk from pausing the zeros.
+	w.backlog.Store(mean + (min(bytes, 4*bulkBacklogBytes)-mean)/backlogSamples)
+}
+
+// noteGrowth is told once a second by how much the log has grown. A log that has become quiet has
+// too few syncs to lower the mean backlog.
+func (w *prewriter) noteGrowth(bytes int64) {
+	if bytes < bulkBacklogBytes {
+		w.backlog.Store(0)
+	}
+}
 
 // wake never blocks.
 func (w *prewriter) wake() {
@@ -81,10 +104,13 @@ func (w *prewriter) run(ctx context.Context) {
 
 // margin returns how far past the write offset prewriting begins. For small files that is always
 // the largest prefault window, so that the prewriter does not sync the file that is being appended
-// to.
+// to. Appends with pwrite have no prefaulted pages, and profit from the zeros from the next page on.
 func (w *prewriter) margin() message.PhyOffset {
-	if w.l.set.SegmentBytes <= prefaultWindowBytes {
+	switch {
+	case w.l.set.SegmentBytes <= prefaultWindowBytes:
 		return prefaultWindowBytes
+	case w.l.usesPwrite.Load():
+		return sysio.PageSize
 	}
 	return message.PhyOffset(w.l.prefault.window.Load())
 }
@@ -96,7 +122,7 @@ func (w *prewriter) step() bool {
 	wrote := l.Wrote()
 	from := max(message.PhyOffset(w.written.Load()), (wrote+w.margin())&^(sysio.PageSize-1))
 	f := l.files.Load().at(from)
-	isWanted := l.set.Warm || (l.isSyncFlush() && !l.zeroPause.isOn.Load())
+	isWanted := l.set.Warm || (l.isSyncFlush() && w.backlog.Load() < bulkBacklogBytes)
 	if f == nil || f == w.broken || !isWanted {
 		return false
 	}

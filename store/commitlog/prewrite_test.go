@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store/format"
@@ -65,6 +66,18 @@ const aheadSegment = 4 * prefaultWindowBytes
 
 func largeFiles(set *base.Settings) { set.SegmentBytes = aheadSegment }
 
+// The first sends after a start must find zeros too, or each would wait for the journal.
+func TestPrewritingBeginsAtTheNextPage(t *testing.T) {
+	x := faultfs.New()
+	w := watchAhead(x)
+	w.wrote = func() message.PhyOffset { return 0 }
+	openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
+	testutil.Eventually(t, "the first zeros", w.reached(1))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	testutil.Equal(t, "the offset of the first zeros", w.from, sysio.PageSize)
+}
+
 func fill(t *testing.T, l *CommitLog, end message.PhyOffset) {
 	t.Helper()
 	q := new(Sequence)
@@ -115,9 +128,9 @@ func TestPrewriterModes(t *testing.T) {
 				testutil.Equal(t, "the prewriter is on", l.prewrite.isOn(), false)
 				return
 			}
-			testutil.Eventually(t, "the prewriter to pass the prefault window",
-				func() bool { return l.Warm().AheadBytes > prefaultWindowBytes })
-			if !l.set.SyncFlush || !l.set.Pwrite {
+			if l.set.Warm {
+				testutil.Eventually(t, "the prewriter to pass the prefault window",
+					func() bool { return l.Warm().AheadBytes > prefaultWindowBytes })
 				return
 			}
 			ahead := func() bool { return l.Warm().AheadBytes >= prewriteBytes-prefaultEveryBytes-prewriteStepBytes }

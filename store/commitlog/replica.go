@@ -149,7 +149,6 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset) (s rawSpan, err 
 		if v.Flag == message.FlagSynced && string(v.Topic) == message.StateLogTopic {
 			s.mustSync = at + message.PhyOffset(v.Size)
 		}
-		l.zeroPause.noteRecord(int64(v.Size))
 		s.bytes = s.bytes + gap + int(v.Size)
 		s.storeTime = max(s.storeTime, v.StoreTimestamp)
 		gap = 0

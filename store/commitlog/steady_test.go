@@ -81,13 +81,13 @@ func TestChangeOfTheFlushModeChangesTheWayOfWriting(t *testing.T) {
 
 func TestZerosAreWrittenOnlyWhileTheyPay(t *testing.T) {
 	for name, c := range map[string]struct {
-		bytesPerSecond, recordBytes, recordsPerSync int
-		pays                                        bool
+		recordBytes, recordsPerSync int
+		pays                        bool
 	}{
-		"few large records":           {4 << 20, 16 << 10, 1, true},
-		"many large records":          {18 << 20, 16 << 10, 4, false},
-		"small records in a pipeline": {18 << 20, 2 << 10, 32, true},
-		"large syncs":                 {18 << 20, 2 << 10, 200, false},
+		"large records":               {64 << 10, 1, true},
+		"small records in a pipeline": {2 << 10, 32, true},
+		"large syncs":                 {2 << 10, 200, false},
+		"huge records":                {512 << 10, 1, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			master := openLog(t, faultfs.New(), storetest.Settings("/s", withSyncFlush, largeFiles))
@@ -117,10 +117,11 @@ func TestZerosAreWrittenOnlyWhileTheyPay(t *testing.T) {
 				synctest.Wait()
 			}
 
-			grow(c.bytesPerSecond)
+			grow(12 << 20)
 			tick()
 			grow(2 << 20)
 			check("the prewriter keeps its lead", c.pays)
+			tick()
 			tick()
 			check("the prewriter regains its lead after a quiet second", true)
 		})

@@ -37,7 +37,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	}
 	l.flushedTime.Store(storeTime)
 	l.flushed.Store(int64(target))
-	l.zeroPause.noteSync(int64(target - from))
+	l.prewrite.noteBacklog(int64(l.Wrote() - from))
 	l.splitLastFolio(from, target)
 	if l.isSyncFlush() {
 		l.pacer.NoteSync(began)

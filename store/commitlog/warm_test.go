@@ -211,7 +211,7 @@ func TestFailedPrewriteFailsTheLog(t *testing.T) {
 // On a nearly full disk little is allocated ahead, and the prewriter stays within it.
 func TestNoPrewriteOnNearlyFullDisk(t *testing.T) {
 	x := faultfs.New()
-	x.SetCapacity(aheadSegment, 0)
+	x.SetCapacity(allocateRoomShare*prewriteBytes/2, 0)
 	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
 	l.AwaitAllocator()
 	w := newPrewriter(l)
