@@ -36,8 +36,8 @@ const (
 	allocateRoomShare = 8
 	// allocateWaitMax is how long an append waits for the allocator, as in Apache RocketMQ.
 	allocateWaitMax = 5 * time.Second
-	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. The zeros delay the sends while they are
-	// written, so a longer lead would slow the first seconds after a start or after a pause.
+	// prewriteBytes is the prewriter's lead with SYNC_FLUSH. The zeros delay the sends while they
+	// are written, so a longer lead would slow the first seconds after a start or after a pause.
 	prewriteBytes = 8 << 20
 	// The prewriter pauses while the last backlogSamples syncs have had a mean backlog of
 	// bulkBacklogBytes. On a volume with 125 MB/s and a latency of 0.6 ms, that many zeros take as
@@ -47,6 +47,9 @@ const (
 	// prewriteStepBytes is the size of one prewrite. Each step makes a sync of the log wait for the
 	// file system's journal, so steps should be rare. But that sync may also queue behind the step.
 	prewriteStepBytes = 512 << 10
+	// writeBackStepsMax lets the steps of a writeback grow with the backlog, which is larger on a
+	// faster device. With small steps, such a device would be idle for most of its latency.
+	writeBackStepsMax = 128
 	// lockedFilesMax is how many files of the log are locked into memory: the one being written and
 	// the next.
 	lockedFilesMax = 2

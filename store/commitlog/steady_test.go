@@ -48,6 +48,30 @@ func TestWriteBackPassesEachFullPageOnce(t *testing.T) {
 	testutil.Equal(t, "the durable end", l.Flushed(), 0)
 }
 
+// The journal's writes would wait behind one large write of the backlog, and the event loops with
+// them.
+func TestABacklogReachesTheDeviceInSteps(t *testing.T) {
+	const backlog = 8 * sysio.WriteBackBytes
+	for name, pass := range map[string]func(*CommitLog){
+		"a writeback": func(l *CommitLog) { testutil.Must(t, l.WriteBack()) },
+		"a sync":      func(l *CommitLog) { mustSync(t, l) },
+	} {
+		disk := faultfs.New()
+		l := openLog(t, disk, storetest.Settings("/s", largeFiles))
+		var steps atomic.Int64
+		disk.Observe(func(e faultfs.Event) {
+			if e.Done && e.Op == faultfs.OpWriteBack && e.N == sysio.WriteBackBytes {
+				steps.Add(1)
+			}
+		})
+		for l.Wrote() < backlog {
+			appendBody(t, l, &Sequence{}, strings.Repeat("x", 64<<10))
+		}
+		pass(l)
+		testutil.Equal(t, "the steps of "+name, steps.Load(), 8)
+	}
+}
+
 func TestFailedWriteBackIsAFailedSync(t *testing.T) {
 	disk := faultfs.New()
 	l := openLog(t, disk, storetest.Settings("/s", largeFiles))
@@ -204,6 +228,7 @@ func TestLargeFoliosOnlyWhileTheLogGrowsQuickly(t *testing.T) {
 		testutil.Equal(t, "read-ahead at 80 MB/s", disk.readsAhead, false)
 		testutil.Equal(t, "splits without large folios", splitsOfSmallSync(), 0)
 
+		passed.Store(0) // the first sync has written back its backlog
 		grow(8e6, 500e6)
 		testutil.Equal(t, "read-ahead at 500 MB/s", disk.readsAhead, true)
 		testutil.Must(t, l.WriteBack())

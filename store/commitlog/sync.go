@@ -48,14 +48,27 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 }
 
 // WriteBack passes the log to the device and waits for it, which leaves less for the next Sync. It
-// makes nothing durable, but a failure is that of a sync. It leaves out the folio at the end of the
-// log, because the next append would fault and dirty that folio again.
+// makes nothing durable, but a failure is that of a sync.
 //
 // hot: 0 allocs
 func (l *CommitLog) WriteBack() error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
 	end := l.Wrote()
+	if err := l.writeBackTo(end); err != nil {
+		return l.failSync(end, err)
+	}
+	return nil
+}
+
+// writeBackTo leaves out the folio at end, because the next append would fault and dirty that folio
+// again. The caller holds syncMu.
+//
+// It gives the device only two steps at a time. While producers outrun the device, half a second of
+// its work is waiting here. If all that were in the device's queue, the file system's journal would
+// wait behind it, and so would each event loop; see internal/sysio/writeback.go.
+func (l *CommitLog) writeBackTo(end message.PhyOffset) error {
+	step := max(sysio.WriteBackBytes, int64(end-l.Flushed())/writeBackStepsMax)
 	for from := max(l.writtenBack, l.Flushed()); from < end; from = l.writtenBack {
 		v, _ := l.folioAt(from)
 		if v == nil {
@@ -67,8 +80,13 @@ func (l *CommitLog) WriteBack() error {
 			return nil
 		}
 		v.forget(at, to-at)
-		if err := sysio.WriteBack(v.file, at, to-at); err != nil {
-			return l.failSync(end, err)
+		for ; at < to; at += step {
+			if to-at > step {
+				_ = sysio.StartWriteback(v.file, at, min(2*step, to-at)) // the wait reports a failure
+			}
+			if err := sysio.WriteBack(v.file, at, min(step, to-at)); err != nil {
+				return err
+			}
 		}
 		l.writtenBack = v.of.start + message.PhyOffset(to)
 	}
@@ -85,6 +103,11 @@ func (l *CommitLog) failSync(target message.PhyOffset, cause error) error {
 
 // syncSpan makes [from, target) durable: directory entries first, then data.
 func (l *CommitLog) syncSpan(from, target message.PhyOffset) error {
+	if !l.isSyncFlush() && target-max(from, l.writtenBack) > 2*sysio.WriteBackBytes {
+		if err := l.writeBackTo(min(target, l.Wrote())); err != nil {
+			return err
+		}
+	}
 	if int64(target) > l.syncedDir.Load() {
 		last := l.files.Load().last()
 		if err := l.syncEntries(); err != nil {
