@@ -98,9 +98,9 @@ type Committer struct {
 	// failure is the sticky error, or nil.
 	failure atomic.Pointer[SyncError]
 
-	// later runs while hasLater is set; see RequestLater.
+	// later runs while laterEnd is not 0; see RequestLater.
 	later    *time.Timer
-	hasLater atomic.Bool
+	laterEnd atomic.Int64
 
 	counters counters
 
@@ -122,10 +122,7 @@ func New(log Log, opts Options) *Committer {
 	c.syncFlush.Store(opts.Sync)
 	c.setTailBytes(tailBytesFirst)
 	c.wakeAt.Store(awake)
-	c.later = time.AfterFunc(time.Hour, func() {
-		c.hasLater.Store(false) // no sync may follow, if the last has covered the record after all
-		c.Request(log.Wrote())
-	})
+	c.later = time.AfterFunc(time.Hour, c.checkLater)
 	c.later.Stop()
 	return c
 }
@@ -177,12 +174,25 @@ func (c *Committer) Request(end message.PhyOffset) {
 // goes with the next sync, or else after laterMax. If it began a sync of its own, the next send
 // would have to wait for two.
 //
-// hot: 0 allocs; at most one timer is set between two syncs.
+// hot: 0 allocs; at most one timer is set in laterMax.
 func (c *Committer) RequestLater(end message.PhyOffset) {
 	if !c.syncFlush.Load() {
 		c.Request(end)
-	} else if !c.hasLater.Swap(true) {
+	} else if c.laterEnd.Load() == 0 && c.laterEnd.CompareAndSwap(0, int64(end)) {
 		c.later.Reset(laterMax)
+	}
+}
+
+// checkLater runs laterMax after the record that ends at laterEnd. No sync stops the timer, because
+// setting it again for nearly every ack would wake a thread each time.
+func (c *Committer) checkLater() {
+	// Clear laterEnd before reading the end of the log. A later record then sets the timer itself.
+	awaited := c.laterEnd.Swap(0)
+	switch wrote := c.log.Wrote(); {
+	case c.flushed.Load() < awaited:
+		c.Request(wrote)
+	case c.Flushed() < wrote:
+		c.RequestLater(wrote)
 	}
 }
 

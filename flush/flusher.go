@@ -172,13 +172,6 @@ func (c *Committer) reached(wakeAt int64) bool {
 // sync performs one sync and notifies subscribers and waiters. It returns false if the sync failed.
 func (c *Committer) sync(f *flusher) bool {
 	from := c.Flushed()
-	// This sync covers the records of RequestLater so far. Stop the timer first: in the other
-	// order, this could stop the timer of a record that comes in between, and leave hasLater set
-	// for ever.
-	if c.hasLater.Load() {
-		c.later.Stop()
-		c.hasLater.Store(false)
-	}
 	// Read the end before the sync begins. Data that is appended during the sync may not be
 	// durable, and must not be acknowledged.
 	to := c.log.Wrote()
