@@ -53,8 +53,8 @@
 //     servers, probe masters, open links.
 //   - cold reader (4): pulls of old messages or with an SQL92 filter. The store fetches their
 //     records from the disk, on goroutines that last for one window or one read.
-//   - flusher, checkpointer, indexer (1 each): sync the log; write and sync queues, with up to 3
-//     helpers; index keys.
+//   - flusher, checkpointer, indexer (1 each): sync the log, unless an event loop has started the
+//     sync; write and sync queues, with up to 3 helpers; index keys.
 //   - reput reader and shards (1 + a quarter of the CPUs): build the queues under load, with
 //     SYNC_FLUSH or replicas, and where a file must be written.
 //   - allocator, prewriter, prefaulter (1 each; up to 4 prefaulters): prepare files, pages and disk

@@ -64,12 +64,17 @@ type Pace struct {
 	LossWindow time.Duration
 }
 
-// awake is the value of wakeAt while the flusher is running. It exceeds every real offset.
-const awake = math.MaxInt64
+// These values of wakeAt exceed every real offset.
+const (
+	awake   = math.MaxInt64 // the flusher is running
+	gathers = awake - 1     // the flusher waits for blocking senders; see gathering
+	never   = awake - 2     // no offset wakes the flusher
+)
 
 // Committer performs group commit for one log.
 type Committer struct {
 	log         Log
+	asyncLog    AsyncLog // the same, or nil
 	opts        Options
 	pace        atomic.Pointer[Pace]
 	syncFlush   atomic.Bool  // see SetSync
@@ -77,6 +82,12 @@ type Committer struct {
 	logger      *slog.Logger
 	subscribers []func(upTo message.PhyOffset, err error) // immutable after Start
 	started     bool
+
+	// turn is a lock for beginning and ending a sync. Unlike a mutex, a channel lets the virtual
+	// time of tests pass while its holder waits for a slow disk.
+	turn      chan struct{}
+	onLoop    runningSync // the sync that an event loop has started, or zero; guarded by turn
+	gathering gathering
 
 	wake     chan struct{} // capacity 1; one token per interrupted sleep
 	done     chan struct{} // closed when the flusher exits
@@ -87,7 +98,7 @@ type Committer struct {
 	// it.
 	requested atomic.Int64
 	_         [cacheLinePad]byte
-	// flushed is the end of the durable data. Only the flusher writes it.
+	// flushed is the end of the durable data. Only the holder of turn writes it.
 	flushed atomic.Int64
 	_       [cacheLinePad]byte
 	// wakeAt is the offset at which a request wakes the flusher, or awake.
@@ -118,6 +129,8 @@ func New(log Log, opts Options) *Committer {
 		logger = slog.New(slog.DiscardHandler)
 	}
 	c := &Committer{log: log, opts: opts, logger: logger, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	c.asyncLog, _ = log.(AsyncLog)
+	c.turn = make(chan struct{}, 1)
 	c.pace.Store(&opts.Pace)
 	c.syncFlush.Store(opts.Sync)
 	c.setTailBytes(tailBytesFirst)
@@ -137,8 +150,8 @@ func (c *Committer) SetSync(on bool) {
 }
 
 // Subscribe registers f to be called with the flushed offset after each sync. A failed sync results
-// in a final call with the sticky error. f runs on the flusher and delays the next sync, so it must
-// not block or call Wait or Stop. Subscribe must be called before Start.
+// in a final call with the sticky error. f runs on the flusher or on an event loop, and delays the
+// next sync, so it must not block or call Wait or Stop. Subscribe must be called before Start.
 func (c *Committer) Subscribe(f func(upTo message.PhyOffset, err error)) {
 	if c.started {
 		panic("BUG: flush: Subscribe after Start")

@@ -9,8 +9,9 @@
 //
 // A sync acknowledges only data appended before it began, even if the [Log] reports more.
 //
-// There is no batching window. In SYNC_FLUSH, syncs run back to back under load and a group
-// consists of the appends made during the previous sync. A single client waits for exactly one
+// There is no fixed batching window. In SYNC_FLUSH, syncs run back to back under load and a group
+// consists of the appends made during the previous sync. Only for blocking senders that are about
+// to send again does a sync wait a little; see gather.go. A single client waits for exactly one
 // sync, because records that no client waits for begin none; see [Committer.RequestLater]. For
 // ASYNC_FLUSH, see [Pace]. Between its syncs the log is written back in small steps, so that no
 // sync sends a burst to the device; see internal/sysio/writeback.go.
@@ -20,9 +21,10 @@
 //
 // # Concurrency
 //
-// One flusher goroutine runs from Start until Stop or a failed sync. It alone calls Log.Sync and
-// the subscribers and advances the flushed offset. Committer.mu guards only the waiter list and is
-// never held during those calls.
+// One flusher goroutine runs from Start until Stop or a failed sync. It alone calls Log.Sync. An
+// event loop can also start and end a sync, without waiting for it; see [Committer.SyncOnLoop].
+// Whichever of them has Committer.turn advances the flushed offset and calls the subscribers.
+// Committer.mu guards only the waiter list and is never held during those calls.
 //
 // Before sleeping, the flusher publishes wakeAt and then rechecks the requested offset. A requester
 // publishes its offset and then reads wakeAt. Atomics are sequentially consistent, so at least one

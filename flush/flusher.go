@@ -69,9 +69,9 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 		return false, flushed + 1, 0
 	}
 	if c.syncFlush.Load() {
-		return c.requested.Load() > flushed, flushed + 1, 0
+		return c.decideInSyncFlush(flushed)
 	}
-	early := int64(awake - 1)
+	early := int64(never)
 	if tail := c.TailBytes(); tail > 0 {
 		early = flushed + max(tail/2, 1)
 	}
@@ -103,6 +103,16 @@ func (c *Committer) decide(f *flusher) (due bool, wakeAt int64, sleep time.Durat
 	return false, early, sleep
 }
 
+func (c *Committer) decideInSyncFlush(flushed int64) (due bool, wakeAt int64, sleep time.Duration) {
+	if c.requested.Load() <= flushed {
+		return false, flushed + 1, 0
+	}
+	if rest := c.gathering.rest(); rest > 0 && c.urgent.Load() <= flushed {
+		return false, gathers, rest
+	}
+	return true, 0, 0
+}
+
 // writeBackOrPark passes the time between two syncs of ASYNC_FLUSH. It writes the log back whenever
 // that has grown by Options.WriteBackBytes, and otherwise parks. It returns false if a writeback
 // failed.
@@ -116,6 +126,11 @@ func (c *Committer) writeBackOrPark(f *flusher, wakeAt int64, sleep time.Duratio
 	if rest := writeBackIntervalMin - time.Since(f.wroteBackAt); rest > 0 {
 		c.park(f, wakeAt, min(sleep, rest))
 		return true
+	}
+	c.turn <- struct{}{}
+	defer c.endTurn()
+	if c.onLoop.to != 0 {
+		return c.takeOver()
 	}
 	f.wroteBack = int64(wrote)
 	f.wroteBackAt = time.Now()
@@ -160,6 +175,9 @@ func (c *Committer) unpark(wakeAt int64) {
 // reached reports whether the flusher has work and must not sleep. Like decide, it ignores requests
 // past Wrote.
 func (c *Committer) reached(wakeAt int64) bool {
+	if wakeAt == gathers {
+		return c.gathering.rest() <= 0 || c.urgent.Load() > c.flushed.Load()
+	}
 	if c.syncFlush.Load() && wakeAt > c.flushed.Load()+1 {
 		// SetSync has switched to SYNC_FLUSH since decide chose this wakeAt for ASYNC_FLUSH, so
 		// decide must run again.
@@ -169,34 +187,79 @@ func (c *Committer) reached(wakeAt int64) bool {
 	return min(c.requested.Load(), wrote) >= wakeAt || min(c.urgent.Load(), wrote) > c.flushed.Load()
 }
 
+// runningSync is a sync that has begun.
+type runningSync struct {
+	from, to message.PhyOffset
+	began    int64 // a result of stagetime.Now
+	// writingBack is the time of the writebacks that have done a part of its work.
+	writingBack time.Duration
+	eventFD     int // of the event loop that has started it
+}
+
 // sync performs one sync and notifies subscribers and waiters. It returns false if the sync failed.
 func (c *Committer) sync(f *flusher) bool {
-	from := c.Flushed()
+	c.turn <- struct{}{}
+	defer c.endTurn()
+	if c.onLoop.to != 0 {
+		return c.takeOver()
+	}
 	// Read the end before the sync begins. Data that is appended during the sync may not be
 	// durable, and must not be acknowledged.
 	to := c.log.Wrote()
-	began := c.counters.begin(int64(to)-max(int64(from), f.wroteBack) >= fullBatchBytes)
-	upTo, err := c.log.Sync(to)
-	took := c.counters.end(began)
-	c.counters.countSync(took)
-	upTo = min(upTo, to)
-	if err == nil && upTo <= from {
-		err = errNoProgress
+	if to <= c.Flushed() {
+		return true // an event loop has finished a sync since decide
 	}
-	if err != nil {
-		c.fail(&SyncError{From: from, To: to, Cause: err})
-		return false
-	}
-	c.learnSpeed(int64(upTo-from), took+f.writingBack)
+	s := c.beginSync(to, f.wroteBack)
+	s.writingBack = f.writingBack
+	took, isHealthy := c.await(s)
 	f.writingBack = 0
 	// The cap keeps one stall of the disk from being followed by hundreds of early syncs.
 	f.slowSync = min(max(took, f.slowSync*7/8), c.pace.Load().LossWindow)
+	return isHealthy
+}
+
+// takeOver waits for the sync that an event loop has started. It returns false if the sync failed.
+func (c *Committer) takeOver() bool {
+	_, isHealthy := c.await(c.onLoop)
+	c.onLoop = runningSync{}
+	return isHealthy
+}
+
+// beginSync counts a sync up to the offset to. The data before wroteBack is on the device already.
+func (c *Committer) beginSync(to message.PhyOffset, wroteBack int64) runningSync {
+	from := c.Flushed()
+	c.gathering.beginSync()
+	began := c.counters.begin(int64(to)-max(int64(from), wroteBack) >= fullBatchBytes)
+	return runningSync{from: from, to: to, began: began}
+}
+
+// await lets the log perform s, and reports how long s has taken and whether it has succeeded.
+func (c *Committer) await(s runningSync) (took time.Duration, isHealthy bool) {
+	upTo, err := c.log.Sync(s.to)
+	took = c.counters.end(s.began)
+	upTo = min(upTo, s.to)
+	if err == nil && upTo <= s.from {
+		err = errNoProgress
+	}
+	if err != nil {
+		c.counters.countSync(took)
+		c.fail(&SyncError{From: s.from, To: s.to, Cause: err})
+		return took, false
+	}
+	c.endSync(s, upTo, took)
+	return took, true
+}
+
+// endSync notifies subscribers and waiters that s has made the log durable up to upTo.
+func (c *Committer) endSync(s runningSync, upTo message.PhyOffset, took time.Duration) {
+	c.counters.countSync(took)
+	c.learnSpeed(int64(upTo-s.from), took+s.writingBack)
+	c.gathering.endSync(took)
 	c.flushed.Store(int64(upTo))
 	for _, notify := range c.subscribers {
 		notify(upTo, nil)
 	}
 	c.releaseUpTo(upTo)
-	return true
 }
 
 // fail records the sticky error and passes it to all subscribers and waiters.

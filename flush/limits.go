@@ -10,6 +10,15 @@ const (
 	// laterMax is how long a record of RequestLater waits for the sync of another record.
 	laterMax = 10 * time.Millisecond
 
+	// gatherTimeMax bounds the wait of a sync for blocking senders; see gathering.
+	gatherTimeMax = 10 * time.Millisecond
+	// Each sync whose senders return in time adds 1 to a score, and each other sync takes away
+	// gatherMissCost. Syncs wait from gatherScoreMin on. So four out of five must be in time, which
+	// does not happen by chance, and two misses in a row change nothing.
+	gatherMissCost = 4
+	gatherScoreMin = 8
+	gatherScoreMax = 16
+
 	// lossWindowMargin is the part of Pace.LossWindow that is left for a late timer, and for a
 	// writeback that is running when the sync is due.
 	lossWindowMargin = 10 * time.Millisecond

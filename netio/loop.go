@@ -90,6 +90,7 @@ func (l *Loop) beginIteration() {
 		l.endWait(1) // the driver has been waiting
 	}
 	l.inIteration = true
+	l.scheduler.owesIteration = false
 	l.stats.iterationEdges.Add(1)
 }
 

@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -80,4 +81,32 @@ func TestLoopIsBusyOnlyWhileEventsWait(t *testing.T) {
 	if w.isBusy() {
 		t.Error("busy after a long wait")
 	}
+}
+
+// A handler puts off a sync while other connections wait for their turn. The sync must get its
+// iteration even if that turn finds nothing to read. Only the sweep would run an iteration
+// otherwise, and hundreds of those take longer than the test waits.
+func TestAnIterationFollowsHasMoreTurns(t *testing.T) {
+	const rounds = 500
+	var conn *Conn // used only on the loop
+	var promises atomic.Int64
+	s := startServer(t, &scripted{
+		opened: func(c *Conn) { conn = c },
+		iterationWritten: func(l *Loop) {
+			if promises.Load() == 0 || promises.Load() == rounds {
+				return
+			}
+			if l.scheduler.isIdle() {
+				l.scheduler.push(conn, true)
+			}
+			if l.HasMoreTurns() {
+				promises.Add(1)
+			}
+		},
+	}, loops(1))
+	dial(t, s.addr).ping(1)
+	awaitWakers(t, s)
+	promises.Store(1)
+	s.Post(0, Mail{Kind: MailRerun})
+	testutil.Eventually(t, "all iterations", func() bool { return promises.Load() == rounds })
 }

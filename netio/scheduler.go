@@ -60,6 +60,7 @@ type scheduler struct {
 	clock   time.Duration
 	turnEnd int64 // when the present turn should end, as a value of sinceStart
 
+	owesIteration   bool // see HasMoreTurns; cleared when an iteration begins
 	hasSparseSender bool // see NoteSmallSend
 	// busyUntil is recentTime after the start of the last busy turn, by the server's clock.
 	busyUntil int64
@@ -219,6 +220,9 @@ func (c *Conn) NoteSmallSend() {
 	}
 }
 
+// HasSparseSender reports whether any loop has lately had a sparse sender; see NoteSmallSend.
+func (l *Loop) HasSparseSender() bool { return l.srv.clock.Load() < l.srv.sparseSenderUntil.Load() }
+
 // NoteBacklog tells the scheduler that c consumes a backlog, so that it counts as busy once its
 // credit is used up. The scheduler cannot see that by itself: a pull is small, and another
 // goroutine may build its response after the turn. If a thousand such connections passed as
@@ -294,17 +298,27 @@ func (c *Conn) AwaitTurn() {
 // TurnIsOver reports whether the handler of MailTurn must stop, and call AwaitTurn for the rest.
 func (l *Loop) TurnIsOver() bool { return sinceStart() >= l.scheduler.turnEnd }
 
+// HasMoreTurns reports whether other connections are waiting for a turn. If so, another iteration
+// is certain to run before the loop sleeps.
+func (l *Loop) HasMoreTurns() bool {
+	l.scheduler.owesIteration = !l.scheduler.isIdle()
+	return l.scheduler.owesIteration
+}
+
 // takeTurns serves queued connections until none is left, or until the loop should poll for
 // connections with new input.
 //
 // hot: 0 allocs.
 func (l *Loop) takeTurns() {
 	s := &l.scheduler
-	s.hasSparseSender = l.srv.clock.Load() < l.srv.sparseSenderUntil.Load()
+	s.hasSparseSender = l.HasSparseSender()
 	began := sinceStart()
 	for n := 0; n < eventsMax && !s.isIdle(); n++ {
 		ended := l.takeTurn(s.pop())
 		l.drainAttended()
+		if s.owesIteration && s.isIdle() {
+			l.signal(0) // the last turns have found nothing to read
+		}
 
 		// Polling is of use only if a connection with new input could get the next turn. Without
 		// accounts it would queue behind the sparse connections that already wait, so serve those

@@ -51,6 +51,15 @@ func (w *waker) notify() {
 	}
 }
 
+// EventFD returns an eventfd that makes the loop run an iteration when the kernel signals it. ok is
+// false if the loop has none. The descriptor is valid only during the present callback.
+func (l *Loop) EventFD() (fd int, ok bool) {
+	if w := l.poller.waker; w != nil {
+		return w.fd, true
+	}
+	return 0, false
+}
+
 // close closes the eventfd. No notify may be in progress or follow.
 func (w *waker) close() { w.once.Do(func() { _ = unix.Close(w.fd) }) }
 

@@ -235,7 +235,7 @@ func (e *Engine) applyFlushMode() {
 // hot: one atomic load.
 func (e *Engine) SyncFlush() bool { return e.syncFlush.Load() }
 
-// flushed runs on the flusher after each sync.
+// flushed runs after each sync, on the flusher or on the event loop that has started the sync.
 func (e *Engine) flushed(upTo message.PhyOffset, err error) {
 	if err != nil && e.opts.OnSyncError != nil {
 		e.opts.OnSyncError(err)

@@ -46,12 +46,29 @@ func (g *Gate) RequireSlaves() {
 	g.unreplicated.Store(false)
 }
 
-// Appended reports that the log has grown to end. Every append calls it, or AppendedUnawaited.
+// Appended reports that the log has grown to end. Every append calls it, or one of its two
+// variants.
 //
 // hot: 0 allocs, no locks.
 func (g *Gate) Appended(end message.PhyOffset) {
 	g.engine.stages.Load().flusher.Request(end)
 	g.tellReplication()
+}
+
+// AppendedOnLoop is Appended for the sends of an event loop. It begins no sync, so that the loop
+// can first read what else has arrived. The loop must call SyncOnLoop before it sleeps.
+//
+// hot: 0 allocs, no locks.
+func (g *Gate) AppendedOnLoop(sends int) {
+	g.engine.stages.Load().flusher.NoteSends(sends)
+	g.tellReplication()
+}
+
+// SyncOnLoop follows AppendedOnLoop; see flush.Committer.SyncOnLoop.
+//
+// hot: 0 allocs, never waits.
+func (g *Gate) SyncOnLoop(end message.PhyOffset, eventFD int) (mustCallAgain bool) {
+	return g.engine.stages.Load().flusher.SyncOnLoop(end, eventFD)
 }
 
 // AppendedUnawaited is Appended for a record that no producer and no consumer waits for; see

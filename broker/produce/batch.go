@@ -77,6 +77,9 @@ func (r *Result) End() message.PhyOffset {
 // Batch collects sends so that one acquisition of the append lock stores them all. It is meant to
 // be reused, and is not safe for concurrent use.
 type Batch struct {
+	// OnLoop says that the owner is an event loop, which calls Gate.SyncOnLoop after Commit.
+	OnLoop bool
+
 	s        *Service
 	messages []store.Message
 	results  []Result
@@ -175,7 +178,11 @@ func (b *Batch) Commit() (appended time.Time, took time.Duration) {
 		end = b.s.store.Append(b.messages[:b.Records()])
 	}
 	appended = time.Now()
-	b.s.gate.Appended(end)
+	if b.OnLoop {
+		b.s.gate.AppendedOnLoop(len(b.results))
+	} else {
+		b.s.gate.Appended(end)
+	}
 	var sum tally
 	for i := range b.results {
 		r := b.Result(i)

@@ -90,6 +90,10 @@ type CommitLog struct {
 
 	syncMu    sync.Mutex // serializes Sync
 	syncedDir atomic.Int64
+	// started is the sync of StartSync until its result is taken, and otherwise zero. It and
+	// asyncSyncer are guarded by syncMu.
+	started     logSync
+	asyncSyncer sysio.AsyncSyncer
 	// writtenBack is the end of the last WriteBack; guarded by syncMu.
 	writtenBack message.PhyOffset
 	// largeFoliosTo is the offset from which the page cache has only single pages; see folios.go.
@@ -207,6 +211,7 @@ func (l *CommitLog) Prime() {
 
 // Start starts the background goroutines.
 func (l *CommitLog) Start() {
+	l.asyncSyncer.Open(l.fsys)
 	l.alloc.loops.Go(l.alloc.run)
 	l.alloc.wake()
 	l.prefault.start()
@@ -395,6 +400,10 @@ func (l *CommitLog) Tick(hotBytes int64) (closed int) {
 // Close releases all mappings and their descriptors. It writes nothing. The log must not be
 // running.
 func (l *CommitLog) Close() {
+	l.syncMu.Lock()
+	l.finishStarted(true)
+	l.asyncSyncer.Close()
+	l.syncMu.Unlock()
 	for _, f := range l.files.Load().files {
 		l.retire(f)
 	}

@@ -17,8 +17,8 @@ import (
 // time of a sync that producers wait for.
 //
 // With SYNC_FLUSH it stays prewriteBytes ahead, at the cost of writing every byte twice, for as
-// long as that pays; see noteBacklog. It does nothing if the files are so small that they end inside
-// the prefault window.
+// long as that pays; see noteBacklog. It does nothing if the files are so small that they end
+// inside the prefault window.
 //
 // With warmMapedFileEnable (DefaultMappedFile.warmMappedFile, 5.5.0) it writes all allocated files,
 // in either flush mode, and locks the current and the next file in memory if permitted. Unlike in
@@ -37,6 +37,7 @@ type prewriter struct {
 	written     atomic.Int64 // end of the prewritten range
 	lockedBytes atomic.Int64
 	backlog     atomic.Int64 // see noteBacklog
+	isWriting   atomic.Bool  // the file has dirty zeros
 
 	// Owned by the prewriter's goroutine.
 	side   sideView
@@ -104,7 +105,8 @@ func (w *prewriter) run(ctx context.Context) {
 
 // margin returns how far past the write offset prewriting begins. For small files that is always
 // the largest prefault window, so that the prewriter does not sync the file that is being appended
-// to. Appends with pwrite have no prefaulted pages, and profit from the zeros from the next page on.
+// to. Appends with pwrite have no prefaulted pages, and profit from the zeros from the next page
+// on.
 func (w *prewriter) margin() message.PhyOffset {
 	switch {
 	case w.l.set.SegmentBytes <= prefaultWindowBytes:
@@ -147,6 +149,8 @@ func (w *prewriter) write(f *mappedFile, at, n int64) error {
 	if v == nil {
 		return base.ErrNotReady
 	}
+	w.isWriting.Store(true)
+	defer w.isWriting.Store(false)
 	// Right after a change to SYNC_FLUSH, the mapping may still read ahead.
 	w.l.prefault.mu.Lock()
 	v.setReadAhead(false)

@@ -8,8 +8,16 @@ import (
 	"peregrine/store/internal/base"
 )
 
-// Sync makes all records appended before the call durable and returns the new flushed offset, which
-// covers to. Concurrent calls are serialized.
+// logSync is one sync of the log from an offset to another.
+type logSync struct {
+	from, to  message.PhyOffset
+	storeTime int64 // of a record that ends at or before to
+	began     time.Time
+}
+
+// Sync makes the log durable up to the offset to, an earlier result of Wrote, and returns the new
+// flushed offset. Unless a sync of StartSync is enough for that, it covers all records appended
+// before the call. Concurrent calls are serialized.
 //
 // A failure is permanent: the flushed offset stops advancing, and all later syncs and appends
 // return ErrSyncFailed.
@@ -18,33 +26,45 @@ import (
 func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
-	from := l.Flushed()
-	if err := l.Err(); err != nil {
-		return from, err
+	isCovered := l.started.to != 0 && to <= l.started.to && l.clearedTo.Load() == 0
+	l.finishStarted(true)
+	if err := l.Err(); err != nil || isCovered {
+		return l.Flushed(), err
 	}
-	// Load storeTime before wrote; see the comment on the field storeTime.
-	storeTime := l.storeTime.Load()
-	target := l.Wrote()
+	s := l.beginSync()
 	// Also sync the zeros that have erased a failed write, which can lie past the end of the log;
 	// see zeroFailedWrite.
-	span := max(target, message.PhyOffset(l.clearedTo.Swap(0)))
-	if span <= from {
-		return from, nil
+	span := max(s.to, message.PhyOffset(l.clearedTo.Swap(0)))
+	if span <= s.from {
+		return s.from, nil
 	}
-	began := time.Now()
-	if err := l.syncSpan(from, span); err != nil {
-		return from, l.failSync(target, err)
+	err := l.endSync(s, l.syncSpan(s.from, span))
+	if err == nil {
+		l.splitLastFolio(s.from, s.to)
 	}
-	l.flushedTime.Store(storeTime)
-	l.flushed.Store(int64(target))
-	l.prewrite.noteBacklog(int64(l.Wrote() - from))
-	l.splitLastFolio(from, target)
+	return l.Flushed(), err
+}
+
+// beginSync and endSync enclose a sync. The caller holds syncMu.
+func (l *CommitLog) beginSync() logSync {
+	// Load storeTime before wrote; see the comment on the field storeTime.
+	storeTime := l.storeTime.Load()
+	return logSync{from: l.Flushed(), to: l.Wrote(), storeTime: storeTime, began: time.Now()}
+}
+
+func (l *CommitLog) endSync(s logSync, err error) error {
+	if err != nil {
+		return l.failSync(s.to, err)
+	}
+	l.flushedTime.Store(s.storeTime)
+	l.flushed.Store(int64(s.to))
+	l.prewrite.noteBacklog(int64(l.Wrote() - s.from))
 	if l.isSyncFlush() {
-		l.pacer.NoteSync(began)
+		l.pacer.NoteSync(s.began)
 	} else {
 		l.pacer.NoteAsyncSync()
 	}
-	return target, nil
+	return nil
 }
 
 // WriteBack passes the log to the device and waits for it, which leaves less for the next Sync. It
@@ -54,6 +74,7 @@ func (l *CommitLog) Sync(to message.PhyOffset) (message.PhyOffset, error) {
 func (l *CommitLog) WriteBack() error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
+	l.finishStarted(true)
 	end := l.Wrote()
 	if err := l.writeBackTo(end); err != nil {
 		return l.failSync(end, err)

@@ -45,6 +45,9 @@ const (
 	delayedBytes   = 512
 	freeDelayedMax = 4096
 
+	// syncDelayMax is how long a loop may put off a sync in order to read other connections first.
+	syncDelayMax = 500 * time.Microsecond
+
 	// gatedBytes estimates the memory of a gatedSend besides its response.
 	gatedBytes = 96
 

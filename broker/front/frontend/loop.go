@@ -3,6 +3,7 @@ package frontend
 import (
 	"peregrine/broker/produce"
 	"peregrine/broker/tables/clients"
+	"peregrine/flush"
 	"peregrine/internal/buffer"
 	"peregrine/internal/linked"
 	"peregrine/internal/message"
@@ -35,6 +36,11 @@ type Loop struct {
 	sends    []batchedSend
 	appended int // records of this iteration that dispatch has not been told about
 
+	// unsynced is the end of the log after the loop's last sends, while the loop has to see to their
+	// sync, and otherwise 0. syncDueAt is when it must next do so, by stagetime.Now; see syncLog.
+	unsynced  message.PhyOffset
+	syncDueAt int64
+
 	endsDiskWaits bool // see EndDiskWaits
 
 	gate        gateQueue
@@ -64,6 +70,7 @@ func newLoop(s *Server, index int) *Loop {
 	l.slowed.loop = l
 	if s.o.Produce != nil {
 		l.Batch = s.o.Produce.NewBatch()
+		l.Batch.OnLoop = true
 	}
 	return l
 }
@@ -131,6 +138,10 @@ func (l *Loop) commitSends() {
 	}
 	l.appended += l.Batch.Records()
 	appended, took := l.Batch.Commit()
+	if l.unsynced == 0 {
+		l.syncDueAt = stagetime.Now() + int64(syncDelayMax)
+	}
+	l.unsynced = l.server.o.Store.Wrote()
 	l.appendTime.Took(took, 1)
 	l.gate.appended = appended
 	queued := l.gate.len()
@@ -175,6 +186,24 @@ func (l *Loop) dispatch() {
 	l.server.o.Engine.DispatchInline()
 }
 
+// syncLog starts or finishes the sync of the loop's sends. A send that has already arrived on
+// another connection should share that sync, so the loop first takes its other turns, for up to
+// syncDelayMax.
+//
+// hot: 0 allocs.
+func (l *Loop) syncLog() {
+	if l.server.o.Engine.SyncFlush() && stagetime.Now() < l.syncDueAt && l.Net.HasMoreTurns() {
+		return
+	}
+	eventFD, hasEventFD := l.Net.EventFD()
+	if !hasEventFD {
+		eventFD = flush.NoEventFD
+	}
+	if !l.server.gate.SyncOnLoop(l.unsynced, eventFD) {
+		l.unsynced = 0
+	}
+}
+
 // Open begins to serve a connection, whose addresses are final. Conn.Close ends that.
 func (l *Loop) Open(nc *netio.Conn, client Client) *Conn {
 	c := &Conn{Client: client, Net: nc, Loop: l, ID: clients.NewConnID(), Host: message.HostOf(nc.Remote)}
@@ -204,12 +233,15 @@ func (l *Loop) IterationEnd() {
 	}
 }
 
-// IterationWritten dispatches. It runs after the responses are written, so that no producer waits
-// for it.
+// IterationWritten syncs and dispatches. It runs after the responses are written, so that no
+// producer waits for dispatch.
 //
 // hot: 0 allocs.
 func (l *Loop) IterationWritten() {
 	l.timeWritten()
+	if l.unsynced != 0 {
+		l.syncLog()
+	}
 	if l.appended > 0 {
 		l.dispatch()
 	}
