@@ -85,9 +85,11 @@ type Committer struct {
 
 	// turn is a lock for beginning and ending a sync. Unlike a mutex, a channel lets the virtual
 	// time of tests pass while its holder waits for a slow disk.
-	turn      chan struct{}
-	onLoop    runningSync // the sync that an event loop has started, or zero; guarded by turn
-	gathering gathering
+	turn        chan struct{}
+	onLoop      runningSync // the sync that an event loop has started, or zero; guarded by turn
+	gathering   gathering
+	fastestSync time.Duration // guarded by turn
+	promptBytes atomic.Int64  // see PromptBytes
 
 	wake     chan struct{} // capacity 1; one token per interrupted sleep
 	done     chan struct{} // closed when the flusher exits

@@ -254,6 +254,7 @@ func (c *Committer) await(s runningSync) (took time.Duration, isHealthy bool) {
 func (c *Committer) endSync(s runningSync, upTo message.PhyOffset, took time.Duration) {
 	c.counters.countSync(took)
 	c.learnSpeed(int64(upTo-s.from), took+s.writingBack)
+	c.learnPromptBytes(int64(upTo-s.from), took)
 	c.gathering.endSync(took)
 	c.flushed.Store(int64(upTo))
 	for _, notify := range c.subscribers {

@@ -36,6 +36,14 @@ const (
 	tailBytesMin   = 4 << 20
 	tailTimeMin    = 500 * time.Millisecond
 
+	// PromptBytes is what the last promptSamples syncs have written in promptTimeMin, or in the
+	// time of promptSyncs of the fastest sync. A send waits for two syncs, and a sync without zeros
+	// has three writes in a row, so with fewer the disk would be idle most of the time.
+	promptTimeMin  = 6 * time.Millisecond
+	promptBytesMin = 512 << 10
+	promptSyncs    = 8
+	promptSamples  = 16
+
 	// The time of a sync of at least fullBatchBytes shows the disk's speed. The time of a smaller
 	// sync is mostly the disk's latency, and would hardly grow if the sync had more to write. When
 	// the disk is the limit, a sync has at least half of TailBytes.

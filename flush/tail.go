@@ -1,6 +1,9 @@
 package flush
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // TailBytes returns how much may be unsynced before writers should be slowed: what the disk has
 // lately written in one Pace.Interval, or in tailTimeMin if that is longer. A sync begins at half
@@ -9,6 +12,23 @@ import "time"
 //
 // hot: one atomic load.
 func (c *Committer) TailBytes() int64 { return c.tailBytes.Load() }
+
+// PromptBytes is a lower TailBytes for SYNC_FLUSH, while a sender cares about latency. That sender
+// waits for all that is unsynced before its message. So the result is what the disk has lately
+// written in promptTimeMin, or in a longer time if the disk needs that to reach its bandwidth.
+//
+// hot: one atomic load.
+func (c *Committer) PromptBytes() int64 { return max(c.promptBytes.Load(), promptBytesMin) }
+
+// learnPromptBytes follows a sync of that many bytes. The caller has the turn.
+func (c *Committer) learnPromptBytes(bytes int64, took time.Duration) {
+	took = max(took, time.Microsecond)
+	c.fastestSync = min(cmp.Or(c.fastestSync, took), took)
+	allowed := max(promptTimeMin, promptSyncs*c.fastestSync)
+	possible := int64(float64(bytes) * float64(allowed) / float64(took))
+	mean := c.promptBytes.Load()
+	c.promptBytes.Store(mean + (possible-mean)/promptSamples)
+}
 
 func (c *Committer) setTailBytes(n int64) {
 	c.tailBytes.Store(min(max(n, tailBytesMin), c.opts.TailBytesMax))

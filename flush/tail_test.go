@@ -72,3 +72,29 @@ func TestASlowSyncDoesNotPostponeTheNext(t *testing.T) {
 		}
 	})
 }
+
+func TestPromptBytesFollowTheDisk(t *testing.T) {
+	for name, c := range map[string]struct {
+		latency        time.Duration // of a small sync; a large one takes three times as long
+		bytesPerSecond float64
+		waitMax        time.Duration
+	}{
+		"cloud volume": {600 * time.Microsecond, 125e6, 6 * time.Millisecond},
+		"NVMe":         {30 * time.Microsecond, 2e9, 6 * time.Millisecond},
+		"hard disk":    {8 * time.Millisecond, 150e6, 70 * time.Millisecond},
+	} {
+		committer := New(&fakeLog{}, Options{Sync: true})
+		committer.learnPromptBytes(100, c.latency)
+		// A heavy sender keeps PromptBytes unsynced, half of them in the running sync.
+		var bytes int64
+		var took time.Duration
+		for range 1000 {
+			bytes = committer.PromptBytes() / 2
+			took = max(3*c.latency, time.Duration(float64(bytes)/c.bytesPerSecond*1e9))
+			committer.learnPromptBytes(bytes, took)
+		}
+		if rate := float64(bytes) / took.Seconds(); rate < 0.8*c.bytesPerSecond || 2*took > c.waitMax {
+			t.Errorf("%s: the heavy sender gets %.0f MB/s, and a small send waits for %v", name, rate/1e6, 2*took)
+		}
+	}
+}

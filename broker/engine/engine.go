@@ -338,6 +338,9 @@ func (e *Engine) Unflushed() (bytes, limit int64) {
 // TailBytes returns how much may be unflushed before senders are slowed; see flush.Committer.
 func (e *Engine) TailBytes() int64 { return e.stages.Load().flusher.TailBytes() }
 
+// PromptBytes is TailBytes while a sender cares about latency; see flush.Committer.
+func (e *Engine) PromptBytes() int64 { return e.stages.Load().flusher.PromptBytes() }
+
 // Indexed returns the offset before which every record is indexed, or -1 during index recovery.
 // Without an index it equals Dispatched.
 func (e *Engine) Indexed() message.PhyOffset {

@@ -36,8 +36,9 @@ type Loop struct {
 	sends    []batchedSend
 	appended int // records of this iteration that dispatch has not been told about
 
-	// unsynced is the end of the log after the loop's last sends, while the loop has to see to their
-	// sync, and otherwise 0. syncDueAt is when it must next do so, by stagetime.Now; see syncLog.
+	// unsynced is the end of the log after the loop's last sends, while the loop has to see to
+	// their sync, and otherwise 0. syncDueAt is when it must next do so, by stagetime.Now; see
+	// syncLog.
 	unsynced  message.PhyOffset
 	syncDueAt int64
 
@@ -160,6 +161,7 @@ func (l *Loop) commitSends() {
 		l.gate.release()
 	}
 	l.weighSends()
+	l.slowed.resumeIfRoom()
 }
 
 func (l *Loop) resetSends() {
@@ -252,6 +254,7 @@ func (l *Loop) Mail(m netio.Mail) {
 	switch {
 	case m.Kind == netio.MailFlushed:
 		l.gate.release()
+		l.slowed.resumeIfRoom()
 	case m.Pos == l.server.id:
 		// Only mail for this Server runs. The loops outlive a Server, so a timer of an earlier
 		// Server can still post a task, and that task would use a closed store.

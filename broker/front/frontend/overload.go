@@ -38,11 +38,20 @@ func (l *Loop) load() (o load) {
 	cfg := l.server.o.Config.Get()
 	unflushed, _ := e.Unflushed()
 	o.include(netio.SlowedByFlush, unflushed, max(e.TailBytes(), 1))
+	if l.keepsSyncsShort() {
+		o.include(netio.SlowedByFlush, unflushed, e.PromptBytes())
+	}
 	o.include(netio.SlowedByDispatch, e.DispatchLag(), min(dispatchBacklogBytes, cfg.DispatchLagMaxBytes/4))
 	o.include(netio.SlowedByDispatch, e.DispatchBacklog(), cfg.DispatchLagMaxMs/4)
 	stage, backlog := l.gate.backlog()
 	o.include(stage, backlog, gateBacklogBytes)
 	return o
+}
+
+// keepsSyncsShort reports whether a small application waits for the same syncs as all other
+// senders.
+func (l *Loop) keepsSyncsShort() bool {
+	return l.server.o.Engine.SyncFlush() && l.Net.HasSparseSender()
 }
 
 // backlog returns the log between the oldest and the newest send that wait. It is 0 while the gate
@@ -200,10 +209,15 @@ func (s *slowedSenders) stop(c *Conn, weight float64, stage netio.SlowedBy) {
 
 // RunOnLoop resumes a few senders. Each then gets a whole read before it can be stopped again, so
 // hundreds at once would overshoot by more than the acceptable backlog.
+// Short syncs have room for only one such read.
 func (s *slowedSenders) RunOnLoop() {
 	o := s.loop.load()
+	atOnce := resumedAtOnceMax
+	if s.loop.keepsSyncsShort() {
+		atOnce = 1
+	}
 	now := message.SteadyNow()
-	for e, resumed := s.conns.Front(), 0; e != nil && resumed < resumedAtOnceMax; {
+	for e, resumed := s.conns.Front(), 0; e != nil && resumed < atOnce; {
 		c := e.Value
 		e = e.Next()
 		isOverloaded := o.ratio*c.slowed.weight >= 1
@@ -216,8 +230,18 @@ func (s *slowedSenders) RunOnLoop() {
 			resumed++
 		}
 	}
-	if s.conns.Len() > 0 {
+	if s.conns.Len() > 0 && !s.check.Scheduled() {
 		s.loop.Schedule(&s.check, message.SteadyAfter(slowedCheckInterval), s)
+	}
+}
+
+// resumeIfRoom follows each append and each sync. Without it, the disk would be idle until the next
+// check.
+//
+// hot: one comparison unless senders are slowed.
+func (s *slowedSenders) resumeIfRoom() {
+	if s.conns.Len() > 0 && s.loop.keepsSyncsShort() && s.loop.load().ratio < 1 {
+		s.RunOnLoop()
 	}
 }
 
