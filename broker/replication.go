@@ -11,7 +11,9 @@ import (
 
 	"peregrine/broker/migrate/dledger"
 	"peregrine/broker/replica/ha"
+	"peregrine/broker/replica/rejoin"
 	"peregrine/broker/replica/replicas"
+	"peregrine/broker/replica/upstream"
 	"peregrine/broker/tables/catalogsync"
 	"peregrine/dispatch"
 	"peregrine/internal/allowlist"
@@ -353,10 +355,16 @@ func (r *role) followElected(a replicas.Assignment) {
 
 // follow copies the log and the other state from the master that find returns.
 func (r *role) follow(id int64, find func(context.Context) (ha.Upstream, error)) {
-	slave := ha.StartSlave(ha.SlaveOptions{
+	o := ha.SlaveOptions{
 		Options: r.options(), ID: id, Find: find, Reopen: r.Reopen, Following: r.copyState,
 		Network: r.b.network, Snapshots: r,
-	})
+	}
+	if b := r.b; !b.cfg.EnableControllerMode {
+		tail := &rejoin.Tail{Config: b.cfg, Store: b.store, State: b.state, Topics: b.topics, Logger: b.logger,
+			Connect: func() *upstream.Master { return r.connect(r.masterAddr()) }}
+		o.HandBack = tail.HandBack
+	}
+	slave := ha.StartSlave(o)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.slave = slave
@@ -411,6 +419,7 @@ func (r *role) describe(ctx context.Context, u ha.Upstream) (_ ha.Upstream, err 
 	}
 	info, err := r.askMaster(ctx, m)
 	u.IsNode = m.IsNode
+	u.Boot = info.Boot
 	u.First = info.First
 	u.End = info.End
 	u.HasRange = err == nil

@@ -190,13 +190,15 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 
 	// Keep checking while the replica has the master's history. It can lose that history at any
 	// time, if a state record cannot be applied, and then needs a snapshot.
+	r.noteSynced(u, info)
 	for asked := time.Now(); !r.replica.Needs(info.History); {
 		r.snapshotErr.Store(nil)
 		if time.Since(asked) >= clockPoll {
 			asked = time.Now()
-			// The error is ignored, because the HA connection already reports a master that is
-			// gone.
-			_, _ = r.askMaster(ctx, m)
+			// An error is ignored, because the HA connection already reports a master that is gone.
+			if latest, err := r.askMaster(ctx, m); err == nil {
+				r.noteSynced(u, latest)
+			}
 		}
 		if err := m.PassOn(ctx, r.b.offsets); err != nil {
 			return err
@@ -221,6 +223,18 @@ func (r *role) tryCopyState(ctx context.Context, u ha.Upstream) error {
 	r.Reopen()
 	<-ctx.Done() // the Broker stops
 	return nil
+}
+
+// noteSynced saves how much of this slave's log its master has synced; see package rejoin.
+func (r *role) noteSynced(u ha.Upstream, info upstream.Info) {
+	// A master that has lost power closes no connection, so it can be back before this slave has
+	// noticed. What it has synced since may be other records than this slave has.
+	if r.b.cfg.EnableControllerMode || info.Boot != u.Boot {
+		return
+	}
+	if err := r.b.store.NoteMasterSynced(min(info.Synced, r.b.store.Wrote())); err != nil {
+		r.b.logger.Warn("saving how far the master has synced its log failed", "err", err)
+	}
 }
 
 // pollState follows Apache RocketMQ, which has no snapshots.

@@ -42,6 +42,7 @@ type Store struct {
 	batches *batchqueue.Exporter
 	cleaner *cleaner
 	report  RecoveryReport
+	forks   forks
 
 	installed   string   // see InstalledSnapshot
 	restored    bool     // see Restored
@@ -109,6 +110,10 @@ func open(
 	s.OnDelete(s.batches.Remove)
 	s.restored = dir.Layout.Restored
 	s.resumeReplica()
+	if err := s.openForks(); err != nil {
+		logger.Warn("reading or writing "+datadir.ForksName+" or "+datadir.MasterSyncedName+" failed", "err", err,
+			"hint", "after a power cut, check that the slaves follow their master")
+	}
 	// Record that the store is running before preallocation changes the log files, which a state
 	// file of a clean shutdown would no longer match.
 	if s.saveState(true) {

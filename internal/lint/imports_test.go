@@ -109,7 +109,7 @@ var trees = map[string]tree{
 		"tables/groups replica/ha tables/offsets state/statelog/statelogtest tables/topics",
 		"migrate/apachetimer",
 		"tables/acl migrate/apachepop migrate/dledger replica/upstream",
-		"tables/clients",
+		"replica/rejoin tables/clients",
 		"delay tables/locks transaction",
 		"idempotence timer",
 		"fetch pop produce internal/brokertest",

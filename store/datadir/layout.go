@@ -21,6 +21,7 @@ import (
 type Layout struct {
 	Crashed       bool   // the abort file exists
 	Restored      bool   // RestoredName exists
+	HasForks      bool   // ForksName exists
 	Run           uint64 // in the lock file, see readRunID
 	ApacheRanLast bool   // the lock file is as Apache RocketMQ writes it
 	Log           []DataFile
@@ -78,6 +79,9 @@ func Inspect(fsys sysio.FS, set base.Settings) (*Layout, error) {
 		}
 		if e.Name == RestoredName {
 			lay.Restored = true
+		}
+		if e.Name == ForksName {
+			lay.HasForks = true
 		}
 		if e.Name == RestoringName {
 			return nil, base.Refuse(set.Root, "a restore into this directory has not finished; run peregrine restore again")

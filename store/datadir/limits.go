@@ -11,3 +11,7 @@ const (
 	// stateBytesMax is the largest state file that is read: 64 MiB are some 600,000 queues.
 	stateBytesMax = 64 << 20
 )
+
+// ForksMax bounds the offsets in ForksName. A slave that was away for more crashes of its master
+// than this finds no fork, and keeps its log.
+const ForksMax = 64

@@ -215,9 +215,10 @@ func (r *recovery) recoverUnclean(st *datadir.State) error {
 	}
 	r.holesFrom = r.limit
 	// After a crash, a replica's log ends at the first hole after the checkpoint. Skipping the hole
-	// would leave the replica without records that its master has; see endsAtHole.
+	// would leave a slave without records that its master has, and a master with a log that no
+	// slave can copy; see endsAtHole.
 	isOurCrash := r.lay.Crashed && st != nil && st.Running
-	if r.set.StartsAsSlave && isOurCrash {
+	if (r.set.StartsAsSlave || r.lay.HasForks) && isOurCrash {
 		r.holesFrom = max(r.lay.Checkpoint.LogicsPhysicalOffset, st.Checkpoint.LogicsPhysicalOffset)
 	}
 	if err := r.loadAndScan(st); err != nil {

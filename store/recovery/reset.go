@@ -88,8 +88,8 @@ func (r *recovery) moveEmptyLog(start message.PhyOffset) error {
 }
 
 // endsAtHole reports whether invalid data at pos ends the log, even if valid records follow. That
-// is so where a replica's log may not have been synced: its master can send the rest again, but
-// could not fill a hole.
+// is so where a replica's log may not have been synced: another replica can send the rest
+// again, but could not fill a hole.
 func (r *recovery) endsAtHole(pos message.PhyOffset) bool {
 	return pos >= r.holesFrom && !slices.ContainsFunc(r.knownCorrupt, func(c format.CorruptRange) bool { return c.Phy >= pos })
 }

@@ -20,6 +20,8 @@ const (
 	retryMin    = 20 * time.Millisecond
 	retryMax    = time.Second
 	dialTimeout = 3 * time.Second
+	// forkInterval is how often a slave that has stopped following asks its master for a fork.
+	forkInterval = 5 * time.Second
 
 	// confirmDelay is how long a master waits for a packet with data to carry a new confirm offset
 	// to a slave, before it sends a heartbeat for that.

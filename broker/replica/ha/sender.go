@@ -124,6 +124,12 @@ func (c *sender) read(ctx context.Context, stop context.CancelCauseFunc) (err er
 	if err := m.started(c); err != nil {
 		return err
 	}
+	if !p {
+		// A failure does not keep the slave out. A master with a full disk still needs its slave.
+		if err := m.Store.ExpectForks(); err != nil {
+			m.Logger.Warn("after a power cut, a slave that is ahead will need the operator", "err", err)
+		}
+	}
 	m.Logger.Info("slave connected", "remote", c.conn.RemoteAddr().String(), "brokerId", c.id, "from", int64(c.from))
 	m.loops.Go(func(context.Context) {
 		stop(c.write(ctx))

@@ -20,6 +20,7 @@ import (
 type Upstream struct {
 	Addr   string // of the Remoting port; may be empty
 	HAAddr string
+	Boot   string // differs after a restart of the master
 	// IsNode is set if the master has passed the node handshake on its Remoting port.
 	IsNode bool
 	// First and End are the range of its log, if HasRange is set.
@@ -32,6 +33,12 @@ type Upstream struct {
 	Unrelated bool
 	// Learn keeps the slave out of the SyncStateSet until Following returns. It then reconnects.
 	Learn bool
+}
+
+// Fork is the offset from which a slave has other records than its master.
+type Fork struct {
+	Master Upstream
+	At     message.PhyOffset
 }
 
 // Snapshots manages the state that a slave has beside its log, such as the tables, when that must
@@ -57,6 +64,10 @@ type SlaveOptions struct {
 	Following func(context.Context, Upstream)
 	// Snapshots is required if Find can return a master that has them.
 	Snapshots Snapshots
+	// HandBack, if not nil, looks for records that a master without a controller has lost in a
+	// crash, and that this log has. It returns nil if there are none. Otherwise it returns once the
+	// master has synced their messages again, so that they can be truncated.
+	HandBack func(context.Context) (*Fork, error)
 	// Reopen is called, once, after store.Store.Reset or Discard. The Slave has then ended. It must
 	// not block.
 	Reopen func()
@@ -156,6 +167,9 @@ func (s *Slave) run(ctx context.Context) {
 	for {
 		began := time.Now()
 		u, err := s.Find(ctx)
+		if err == nil && u.Snapshots {
+			err = s.truncateAtFork(ctx)
+		}
 		if err == nil {
 			err = s.follow(ctx, u)
 		}
@@ -175,6 +189,9 @@ func (s *Slave) run(ctx context.Context) {
 			// report of each connection as an acknowledgement, although this slave has other
 			// records at those offsets.
 			s.Logger.Error("replication stopped", "master", u.HAAddr, "err", err, "hint", divergedRemedy)
+			if s.awaitFork(ctx) {
+				s.Reopen()
+			}
 			return
 		case news:
 			s.Logger.Warn("not following the master; will retry", "master", u.HAAddr, "err", err)
@@ -186,6 +203,31 @@ func (s *Slave) run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// truncateAtFork returns errReopen if the master has lost the end of this log in a crash, and has
+// got the messages back. It returns nil if there is no such end.
+func (s *Slave) truncateAtFork(ctx context.Context) error {
+	if s.HandBack == nil {
+		return nil
+	}
+	fork, err := s.HandBack(ctx)
+	if err != nil || fork == nil {
+		return err
+	}
+	return s.truncate(ctx, fork.Master, fork.At)
+}
+
+// awaitFork keeps asking a slave's master for a fork that explains why the logs differ, and reports
+// whether the store must be reopened. With haMasterAddress, a slave can reach the HA port before a
+// name server has told it where to ask.
+func (s *Slave) awaitFork(ctx context.Context) bool {
+	for s.HandBack != nil && loop.Sleep(ctx, forkInterval) {
+		if s.truncateAtFork(ctx) == errReopen {
+			return true
+		}
+	}
+	return false
 }
 
 func diverged(format string, args ...any) error {
@@ -278,9 +320,8 @@ func (s *Slave) checkUpstream(ctx context.Context, u Upstream) error {
 	case first >= end: // an empty log can begin anywhere
 		return nil
 	case !bool(s.protocol()) && end > u.End:
-		// This log is longer than the master's. Without a controller there are no epochs, so
-		// nothing proves that the extra records were never acknowledged, and they must not be
-		// truncated.
+		// This log is longer than the master's, and no fork explains that. The extra records may
+		// have been acknowledged, so they must not be truncated.
 		return diverged("the master's log ends at %d, and this replica's at %d", u.End, end)
 	case end < u.First && u.Unrelated:
 		return errUnrelated
@@ -356,19 +397,25 @@ func (s *Slave) handshake(ctx context.Context, conn net.Conn, u Upstream) ([]Epo
 		return nil, diverged("the two logs diverge at offset %d, before this replica's log begins", common)
 	case common < own.end && u.Unrelated:
 		return nil, errUnrelated
-	case common < own.end && u.Snapshots && s.Store.DeletedSince(common):
-		// The part to be truncated has the deletion of a topic, which the new master never saw. The
-		// master still has that topic's messages, but their queues are gone here, and truncating
-		// would not bring the queues back.
-		_ = conn.Close()
-		return nil, s.startAfresh(ctx, u, "this log has a topic deletion that the new master lacks")
 	case common < own.end:
 		// The records after common came from an earlier master, which was replaced before its
 		// successor had received them.
-		s.Logger.Warn("truncating records that the new master does not have", "from", int64(common), "bytes", int64(own.end-common))
-		return nil, s.reset(u, common)
+		_ = conn.Close()
+		return nil, s.truncate(ctx, u, common)
 	}
 	return master.epochs, nil
+}
+
+// truncate gives up the log from an offset on, and returns errReopen if that has succeeded.
+func (s *Slave) truncate(ctx context.Context, u Upstream, from message.PhyOffset) error {
+	if u.Snapshots && s.Store.DeletedSince(from) {
+		// The part to be truncated has the deletion of a topic, which the master lacks. The master
+		// still has that topic's messages, but their queues are gone here, and truncating would not
+		// bring the queues back.
+		return s.startAfresh(ctx, u, "this log has a topic deletion that the new master lacks")
+	}
+	s.Logger.Warn("truncating records that the new master does not have", "from", int64(from), "bytes", int64(s.Store.Wrote()-from))
+	return s.reset(u, from)
 }
 
 // checkPromotion fails if new controllers have elected a master that lacks the end of this log.

@@ -140,12 +140,14 @@ func (s *stream) reportIfDue(now time.Time) error {
 
 // awaitSync makes a report stand for bytes on the device: all of them under SYNC_FLUSH, and
 // otherwise the changes that the master syncs too. After a power cut of all machines this replica
-// may be elected, and the former master then truncates what it lacks.
+// may be elected or promoted, and what it lacks is then lost. A master that runs Apache RocketMQ
+// without a controller expects a report at once, as from its own slaves.
 func (s *stream) awaitSync(end message.PhyOffset) error {
 	if !s.Engine.SyncFlush() {
 		end = min(end, s.Store.CommitLog().RawSyncEnd())
 	}
-	if !bool(s.protocol()) || end <= s.Store.Flushed() {
+	isClassicApache := !bool(s.protocol()) && !s.master.Snapshots
+	if isClassicApache || end <= s.Store.Flushed() {
 		return nil
 	}
 	s.notifyEngine()

@@ -39,12 +39,17 @@ func (m *Master) Close() {
 // Call sends a request without a body. The error for a response code other than success wraps a
 // *client.ResponseError.
 func (m *Master) Call(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
+	return m.Do(ctx, client.Request{Code: code, Header: header})
+}
+
+// Do is Call for any request.
+func (m *Master) Do(ctx context.Context, r client.Request) (*wire.Command, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	response, err := m.send(ctx, code, header)
+	response, err := m.send(ctx, r)
 	if e, ok := errors.AsType[*client.ResponseError](err); ok && e.Code == wire.ResponseNoPermission && m.Fallback != nil {
 		m.swapCredentials()
-		response, err = m.send(ctx, code, header)
+		response, err = m.send(ctx, r)
 	}
 	if _, responded := errors.AsType[*client.ResponseError](err); err != nil && !responded {
 		m.Close() // the next request dials again
@@ -61,7 +66,7 @@ func (m *Master) swapCredentials() {
 	m.pool = nil
 }
 
-func (m *Master) send(ctx context.Context, code wire.RequestCode, header any) (*wire.Command, error) {
+func (m *Master) send(ctx context.Context, r client.Request) (*wire.Command, error) {
 	if m.pool == nil {
 		// With NoRedial, a master that restarts between two requests makes the second one fail.
 		m.pool = client.NewPool(client.PoolOptions{Security: m.Security, Timeout: timeout, NoRedial: true, PhysicalQueues: true})
@@ -71,7 +76,7 @@ func (m *Master) send(ctx context.Context, code wire.RequestCode, header any) (*
 		return nil, err
 	}
 	m.IsNode = conn.IsNode()
-	return conn.Call(ctx, code, header, nil)
+	return conn.Call(ctx, r.Code, r.Header, r.Body)
 }
 
 // Optional returns the body of a response, or nil if the master does not support the request.
@@ -101,6 +106,9 @@ func (m *Master) Decode(ctx context.Context, code wire.RequestCode, header, resp
 type Info struct {
 	First, End message.PhyOffset // of the log
 	OwedFrom   message.PhyOffset // see store.Store.OwedFrom; 0 if the master does not tell
+	Synced     message.PhyOffset // up to where the log is on the master's disk; likewise
+	Forks      string            // see store.Store.Forks
+	Boot       string            // differs after a restart
 	Active     bool              // false while a master is still taking over
 	// Logs is set if the master keeps its tables in the state log. History is their origin, and is
 	// empty until it has taken over.
@@ -125,10 +133,12 @@ func (m *Master) Info(ctx context.Context) (Info, error) {
 	history, logs := info.Table["stateHistory"]
 	now, _ := strconv.ParseInt(info.Table["peregrineTime"], 10, 64)
 	owedFrom, _ := strconv.ParseInt(info.Table["peregrineOwedFrom"], 10, 64)
+	synced, _ := strconv.ParseInt(info.Table["peregrineSynced"], 10, 64)
 	return Info{
 		First: message.PhyOffset(max(first, 0)), End: message.PhyOffset(max(end, 0)), Active: info.Table["brokerActive"] != "false",
 		Logs: logs, History: history, Time: message.Millis(now), Clocks: info.Table["peregrineClocks"],
-		OwedFrom: message.PhyOffset(owedFrom),
+		OwedFrom: message.PhyOffset(owedFrom), Synced: message.PhyOffset(synced), Forks: info.Table["peregrineForks"],
+		Boot: info.Table["bootTimestamp"],
 	}, nil
 }
 

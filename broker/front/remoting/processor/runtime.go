@@ -65,9 +65,7 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 		"remainTransientStoreBufferNumbs": "2147483647", // the value for "no pool"
 		"EndTransactionQueueSize":         "0",
 	}
-	if clocks := s.Store.Clocks().String(); clocks != "" {
-		info["peregrineClocks"] = clocks
-	}
+	s.addForSlaves(info)
 	for _, pool := range []string{"send", "pull", "litePull", "query", "ack"} {
 		info[pool+"ThreadPoolQueueSize"] = "0"
 		info[pool+"ThreadPoolQueueHeadWaitTimeMills"] = "0"
@@ -90,6 +88,17 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 	s.addFullLimits(info)
 	s.addConflicts(info)
 	return success(nil, wire.EncodeBody(wire.KVTable{Table: info}))
+}
+
+// addForSlaves adds what only a slave reads; see upstream.Info.
+func (s *service) addForSlaves(info map[string]string) {
+	info["peregrineSynced"] = number(int64(s.Store.Flushed()))
+	if forks := s.Store.Forks(); forks != "" {
+		info["peregrineForks"] = forks
+	}
+	if clocks := s.Store.Clocks().String(); clocks != "" {
+		info["peregrineClocks"] = clocks
+	}
 }
 
 func (s *service) addDelayInfo(info map[string]string) {
