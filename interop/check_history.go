@@ -15,6 +15,9 @@ type Placement struct {
 	store  int   // port of the broker that stored it
 }
 
+// ID returns the number by which a Traffic knows the message, wherever it is stored.
+func (p Placement) ID() uint64 { return p.id }
+
 // Acknowledgement is a SEND_OK, with the times of request and response.
 type Acknowledgement struct {
 	Placement

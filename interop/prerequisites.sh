@@ -85,10 +85,11 @@ for suite; do
 		;;
 	filesystems)
 		need_root
-		need_programs mount mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs fsfreeze:util-linux setpriv:util-linux ip:iproute2 \
+		need_programs mount losetup:mount mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs fsfreeze:util-linux setpriv:util-linux ip:iproute2 \
 			taskset:util-linux chrt:util-linux bash
 		need_kernel_file_systems ext4 xfs
 		[ -e /dev/loop-control ] || lacks "loop devices; load the kernel module loop"
+		[ -e /dev/fuse ] || lacks "FUSE; load the kernel module fuse"
 		;;
 	replication | failover)
 		need_root

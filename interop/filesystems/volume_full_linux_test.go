@@ -62,7 +62,7 @@ func (v *volume) mount() {
 }
 
 // openRoot opens the mount point, and fails unless its file system is the one in v.image. If the
-// mount were missing, an ioctl on the directory would stop or freeze the machine's own file system.
+// mount were missing, an ioctl on the directory would freeze the machine's own file system.
 func (v *volume) openRoot() (*os.File, error) {
 	root, err := os.Open(v.dir)
 	if err != nil {
@@ -83,28 +83,6 @@ func imageOf(file *os.File) (string, error) {
 	}
 	path, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/loop/backing_file", unix.Major(stat.Dev), unix.Minor(stat.Dev)))
 	return strings.TrimSpace(string(path)), err
-}
-
-// cutPower stops the file system without writing its dirty pages or its journal. All later writes
-// fail. Unlike a real power cut, it does not lose what the device has already received.
-func (v *volume) cutPower() {
-	v.t.Helper()
-	const (
-		ioctlShutdown = 0x8004587d // EXT4_IOC_SHUTDOWN, and also XFS_IOC_GOINGDOWN
-		noLogFlush    = 2
-	)
-	root, err := v.openRoot()
-	interop.Must(v.t, err)
-	defer root.Close()
-	interop.Must(v.t, unix.IoctlSetPointerInt(int(root.Fd()), ioctlShutdown, noLogFlush))
-}
-
-// restorePower mounts the file system again, which drops its page cache and replays its journal.
-// The processes that have used it must have ended.
-func (v *volume) restorePower() {
-	v.t.Helper()
-	interop.Await(v.t, "the last user of "+v.dir, func() error { return syscall.Unmount(v.dir, 0) })
-	v.mount()
 }
 
 // freeze makes all writes wait until thaw is called. It is safe to call thaw more than once.
@@ -154,31 +132,6 @@ func (v *volume) usedPercent() uint64 {
 	var use syscall.Statfs_t
 	interop.Must(v.t, syscall.Statfs(v.dir, &use))
 	return (use.Blocks - use.Bfree) * 100 / use.Blocks
-}
-
-// If a kernel wrote the dirty pages during cutPower, TestPowerCut could no longer fail.
-func TestVolumeLosesWhatWasNotSynced(t *testing.T) {
-	for _, fileSystem := range fileSystems {
-		t.Run(fileSystem, func(t *testing.T) {
-			v := newVolume(t, fileSystem, t.TempDir())
-			file, err := os.Create(filepath.Join(v.dir, "file"))
-			interop.Must(t, err)
-			_, err = file.WriteString("synced")
-			interop.Must(t, errors.Join(err, file.Sync()))
-			_, err = file.WriteAt([]byte("cached"), 0)
-			interop.Must(t, err)
-
-			v.cutPower()
-			file.Close()
-			v.restorePower()
-
-			got, err := os.ReadFile(file.Name())
-			interop.Must(t, err)
-			if string(got) != "synced" {
-				t.Errorf("the file has %q after the power cut, want %q", got, "synced")
-			}
-		})
-	}
 }
 
 func TestVolumeOpensOnlyItsOwnMount(t *testing.T) {
