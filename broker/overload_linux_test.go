@@ -4,7 +4,9 @@ package broker_test
 
 import (
 	"bytes"
+	"sync"
 	"testing"
+	"time"
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
@@ -37,5 +39,34 @@ func TestAStalledDiskLetsASlowedSenderDeliverItsBacklog(t *testing.T) {
 	}
 	if seconds == 0 || seconds > 25 {
 		t.Errorf("it was left unread for %.0f s", seconds)
+	}
+}
+
+// Each sync takes long enough for the senders to become overdue, and together they have far more
+// than the limit on unsynced data.
+func TestASlowDiskRejectsNoSend(t *testing.T) {
+	const senders, sends = 8, 48
+	for _, mode := range []string{SyncFlush, AsyncFlush} {
+		t.Run(mode, func(t *testing.T) {
+			t.Parallel()
+			disk := faultfs.New()
+			b, _ := Start(t, OnDisk(disk), With(mode, "mappedFileSizeCommitLog=16777216", "peregrine.unflushedMaxBytes=8388608")).
+				ConnectWithTopic()
+			disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(1200 * time.Millisecond) }, Times: 2})
+			var all sync.WaitGroup
+			for range senders {
+				c := Dial(t, b.Addr, wire.EncodingBinary)
+				request := wire.AppendSendRequestV2(nil, c.Encoding, c.Next(), 0, SendHeader("T", 0, ""), make([]byte, 40_000))
+				all.Go(func() { c.Write(bytes.Repeat(request, sends)) })
+				all.Go(func() {
+					for range sends {
+						if cmd := c.Receive(); cmd.Code != 0 {
+							t.Errorf("code %d: %s", cmd.Code, cmd.Remark)
+						}
+					}
+				})
+			}
+			all.Wait()
+		})
 	}
 }

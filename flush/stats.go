@@ -65,17 +65,25 @@ func (c *counters) countSync(took time.Duration) {
 	c.buckets[bucketOf(int64(took))].Add(1)
 }
 
+// SyncAge returns for how long the running sync or writeback has lasted, or 0 if there is none. It
+// is safe for concurrent use.
+func (c *Committer) SyncAge() time.Duration {
+	// Read busy before endedNs. Otherwise syncs that end in between would add to the age.
+	busy := c.counters.busy.Total()
+	if !c.counters.busy.Running() {
+		return 0
+	}
+	return max(1, busy-time.Duration(c.counters.endedNs.Load()))
+}
+
 // Stats returns the counters. It is safe for concurrent use and briefly locks the waiter list.
 func (c *Committer) Stats() Stats {
 	s := Stats{
 		Flushed: c.Flushed(),
-		// Read Busy before endedNs. Otherwise syncs that end in between would add to RunningNs.
-		Busy: c.counters.busy.Total(), FullBatches: c.counters.fullBatches.Total(),
-		Syncs:   c.counters.syncs.Load(),
-		TotalNs: c.counters.totalNs.Load(),
-	}
-	if c.counters.busy.Running() {
-		s.RunningNs = max(1, int64(s.Busy)-c.counters.endedNs.Load())
+		Busy:    c.counters.busy.Total(), FullBatches: c.counters.fullBatches.Total(),
+		RunningNs: int64(c.SyncAge()),
+		Syncs:     c.counters.syncs.Load(),
+		TotalNs:   c.counters.totalNs.Load(),
 	}
 	for i := range s.Buckets {
 		s.Buckets[i] = c.counters.buckets[i].Load()

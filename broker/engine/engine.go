@@ -338,6 +338,12 @@ func (e *Engine) Unflushed() (bytes, limit int64) {
 // TailBytes returns how much may be unflushed before senders are slowed; see flush.Committer.
 func (e *Engine) TailBytes() int64 { return e.stages.Load().flusher.TailBytes() }
 
+// DiskSilence returns for how long the running sync or writeback of the log has made no progress,
+// or 0 if none is running.
+func (e *Engine) DiskSilence() time.Duration {
+	return min(e.stages.Load().flusher.SyncAge(), e.store.CommitLog().SinceLastStep())
+}
+
 // PromptBytes is TailBytes while a sender cares about latency; see flush.Committer.
 func (e *Engine) PromptBytes() int64 { return e.stages.Load().flusher.PromptBytes() }
 

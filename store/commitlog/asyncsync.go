@@ -20,7 +20,7 @@ func (l *CommitLog) StartSync(eventFD int) bool {
 	s := l.beginSync()
 	f := l.files.Load().at(s.from)
 	isOneStep := f != nil && s.from < s.to && s.to <= f.end() && int64(s.to) <= l.syncedDir.Load() && l.clearedTo.Load() == 0
-	if !isOneStep {
+	if !isOneStep || l.needsSteps(s.from, s.to) {
 		return false
 	}
 	if v := f.view.Load(); v == nil || !l.asyncSyncer.Start(v.file, eventFD) {

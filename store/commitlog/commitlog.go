@@ -96,6 +96,7 @@ type CommitLog struct {
 	asyncSyncer sysio.AsyncSyncer
 	// writtenBack is the end of the last WriteBack; guarded by syncMu.
 	writtenBack message.PhyOffset
+	steppedAt   atomic.Int64 // see SinceLastStep; a result of stagetime.Now
 	// largeFoliosTo is the offset from which the page cache has only single pages; see folios.go.
 	largeFoliosTo atomic.Int64
 	// usesPwrite says how records are appended; see pwrite.go. It is stored under mu.
@@ -143,6 +144,7 @@ func New(env base.Env, now func() message.Millis) *CommitLog {
 	l.confirmLimit.Store(int64(Unlimited))
 	l.syncFrom.Store(int64(Unlimited))
 	l.SetSyncFlush(set.SyncFlush)
+	l.steppedAt.Store(stagetime.Now())
 	l.removing = make(chan struct{}, 1)
 	l.pacer = base.NewPacer()
 	l.alloc = newAllocator(l)

@@ -50,6 +50,8 @@ const (
 	// writeBackStepsMax lets the steps of a writeback grow with the backlog, which is larger on a
 	// faster device. With small steps, such a device would be idle for most of its latency.
 	writeBackStepsMax = 128
+	// steppedSyncBytes is the size from which even SYNC_FLUSH writes a sync back in steps.
+	steppedSyncBytes = 4 << 20
 	// lockedFilesMax is how many files of the log are locked into memory: the one being written and
 	// the next.
 	lockedFilesMax = 2

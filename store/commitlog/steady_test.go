@@ -72,6 +72,23 @@ func TestABacklogReachesTheDeviceInSteps(t *testing.T) {
 	}
 }
 
+func TestALongSyncShowsItsProgress(t *testing.T) {
+	for _, isSyncFlush := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			disk := faultfs.New()
+			l := openLog(t, disk, storetest.Settings("/s", largeFiles))
+			l.SetSyncFlush(isSyncFlush)
+			var longest time.Duration
+			disk.Inject(faultfs.Fault{Op: faultfs.OpWriteBack, Wait: func() {
+				time.Sleep(time.Second)
+				longest = max(longest, l.SinceLastStep())
+			}})
+			fill(t, l, 2*steppedSyncBytes)
+			testutil.Equal(t, "the longest time without progress", longest, time.Second)
+		})
+	}
+}
+
 func TestFailedWriteBackIsAFailedSync(t *testing.T) {
 	disk := faultfs.New()
 	l := openLog(t, disk, storetest.Settings("/s", largeFiles))

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
 	"peregrine/store/internal/base"
 )
@@ -108,10 +109,25 @@ func (l *CommitLog) writeBackTo(end message.PhyOffset) error {
 			if err := sysio.WriteBack(v.file, at, min(step, to-at)); err != nil {
 				return err
 			}
+			l.steppedAt.Store(stagetime.Now())
 		}
 		l.writtenBack = v.of.start + message.PhyOffset(to)
 	}
 	return nil
+}
+
+// needsSteps reports whether a sync of that range is too large to give to the device at once. With
+// SYNC_FLUSH the senders wait for the whole sync anyway, and steps serve only to show progress. The
+// caller holds syncMu.
+func (l *CommitLog) needsSteps(from, to message.PhyOffset) bool {
+	bytes := to - max(from, l.writtenBack)
+	return bytes > steppedSyncBytes || (bytes > 2*sysio.WriteBackBytes && !l.isSyncFlush())
+}
+
+// SinceLastStep returns how long ago the device has completed a step of a writeback. During a long
+// sync, that tells a slow device from a device that hangs.
+func (l *CommitLog) SinceLastStep() time.Duration {
+	return time.Duration(stagetime.Now() - l.steppedAt.Load())
 }
 
 // failSync records that the log cannot be made durable up to target.
@@ -124,7 +140,7 @@ func (l *CommitLog) failSync(target message.PhyOffset, cause error) error {
 
 // syncSpan makes [from, target) durable: directory entries first, then data.
 func (l *CommitLog) syncSpan(from, target message.PhyOffset) error {
-	if !l.isSyncFlush() && target-max(from, l.writtenBack) > 2*sysio.WriteBackBytes {
+	if l.needsSteps(from, target) {
 		if err := l.writeBackTo(min(target, l.Wrote())); err != nil {
 			return err
 		}

@@ -26,14 +26,18 @@ const (
 	gateWaitMax      = 50 * time.Millisecond
 
 	// weighedLoadMin is the load from which the bytes of each sender are counted. rejectedLoad is
-	// the load from which the heaviest senders may be rejected. overload.go defines the load.
+	// the load from which the heaviest senders wait for the disk however long it takes, or are
+	// rejected if it hangs. overload.go defines the load.
 	weighedLoadMin = 0.25
 	rejectedLoad   = 4
 	// senderBytesMin is the amount of recent bytes below which a sender is not slowed. Such a
 	// sender needs only one read in each slowedMax, so a pause would not reduce what it sends.
 	senderBytesMin = 64 << 10
 
-	// slowedMax is how long, in ms, a sender is left unread at most. Clients wait 3 s.
+	// diskHangMin is for how long a sync must make no progress before the disk counts as hanging.
+	diskHangMin = 2 * time.Second
+	// slowedMax is how long, in ms, a sender is left unread, unless it awaits the disk. Clients
+	// wait 3 s.
 	slowedMax           = 1000
 	slowedCheckInterval = time.Millisecond
 	resumedAtOnceMax    = 16

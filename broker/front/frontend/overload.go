@@ -186,7 +186,7 @@ func (l *Loop) weighSends() {
 		}
 		weight := l.server.senders.add(send.conn.Net, topic, bytes)
 		send.conn.slowed.owedBytes -= bytes
-		if o.ratio*weight >= 1 && send.conn.slowed.owedBytes <= 0 {
+		if o.ratio*weight >= 1 && (send.conn.slowed.owedBytes <= 0 || l.awaitsDisk(o, weight)) {
 			l.slowed.stop(send.conn, weight, o.stage)
 		}
 		bytes = 0
@@ -221,7 +221,7 @@ func (s *slowedSenders) RunOnLoop() {
 		c := e.Value
 		e = e.Next()
 		isOverloaded := o.ratio*c.slowed.weight >= 1
-		if !isOverloaded || now-c.slowed.since >= slowedMax {
+		if !isOverloaded || (now-c.slowed.since >= slowedMax && !s.loop.awaitsDisk(o, c.slowed.weight)) {
 			c.slowed.isOverdue = isOverloaded
 			if isOverloaded {
 				c.slowed.owedBytes = int64(c.Net.Unread())
@@ -234,6 +234,23 @@ func (s *slowedSenders) RunOnLoop() {
 		s.loop.Schedule(&s.check, message.SteadyAfter(slowedCheckInterval), s)
 	}
 }
+
+// awaitsDisk reports whether a sender of that weight stays unread even after slowedMax. The disk is
+// far behind but works, so a longer wait serves the sender, while reading on would end in a
+// rejection.
+func (l *Loop) awaitsDisk(o load, weight float64) bool {
+	isFarBehind := (o.stage == netio.SlowedByFlush && o.ratio*weight >= rejectedLoad) || l.exceedsTail(weight)
+	return isFarBehind && !l.diskHangs()
+}
+
+// exceedsTail reports whether so much is unsynced that a sender of that weight must add no more.
+func (l *Loop) exceedsTail(weight float64) bool {
+	e := l.server.o.Engine
+	unflushed, limit := e.Unflushed()
+	return float64(unflushed)*weight > float64(min(rejectedLoad*e.TailBytes(), limit/4*3))
+}
+
+func (l *Loop) diskHangs() bool { return l.server.o.Engine.DiskSilence() >= diskHangMin }
 
 // resumeIfRoom follows each append and each sync. Without it, the disk would be idle until the next
 // check.
@@ -254,21 +271,19 @@ func (c *Conn) resumeSends() {
 var errDiskBehind = wire.Busy(wire.CauseUnflushed,
 	"[OVERLOAD]the disk is too far behind, and this client is among those that send most; start flow control for a while")
 
-// outrunsDisk reports whether slowing c has not been enough. No connection is left unread for
-// longer than slowedMax, so thousands of them could still let the unsynced tail grow.
+// outrunsDisk reports whether a send of c is to be rejected. While the disk hangs, no connection is
+// left unread for longer than slowedMax, so that its client can turn to another broker.
 //
 // hot: one comparison unless c is overdue.
 func (c *Conn) outrunsDisk() bool {
 	if !c.slowed.isOverdue {
 		return false
 	}
-	e := c.Loop.server.o.Engine
-	unflushed, limit := e.Unflushed()
-	if unflushed > limit {
+	if unflushed, limit := c.Loop.server.o.Engine.Unflushed(); unflushed > limit {
 		// Above this limit the broker rejects all sends anyway, with an error that names the
 		// setting. Let the client see that error.
 		return false
 	}
-	c.slowed.isOverdue = float64(unflushed)*c.slowed.weight > float64(min(rejectedLoad*e.TailBytes(), limit/4*3))
+	c.slowed.isOverdue = c.Loop.exceedsTail(c.slowed.weight) && c.Loop.diskHangs()
 	return c.slowed.isOverdue
 }
