@@ -208,7 +208,8 @@ func TestProxyPortIsNameServerAndAllBrokers(t *testing.T) {
 	for _, code := range []wire.RequestCode{wire.RequestDeleteTopicInBroker, wire.RequestGetBrokerConfig, wire.RequestForwardConnection} {
 		c.ExpectReply(wire.ResponseRequestCodeNotSupported, code, nil, "")
 	}
-	if c.SendBackAsGo("G", 0) {
+	c.SendBackAsGo("G", 0)
+	if !c.IsResponseWithheld() {
 		t.Error("the Go client, which names no broker, gets a rejection that it takes for a success")
 	}
 	for name, want := range map[string]wire.ResponseCode{

@@ -58,15 +58,19 @@ func TestGoClientGetsNoResponseToASendBackThatIsNotStored(t *testing.T) {
 	for name, node := range map[string]*Broker{"master": master, "slave": slave} {
 		c := Dial(t, node.Addr, wire.EncodingJSON)
 		master.Parts().Produce.RejectInternal(broker.YieldingRejection)
-		if c.SendBackAsGo("G", at) {
+		c.SendBackAsGo("G", at)
+		if !c.IsResponseWithheld() {
 			t.Errorf("the %s passes on a rejection", name)
 		}
 		if cmd := c.Call(wire.RequestConsumerSendMsgBack, SendBackOf("G", at, 1), nil); cmd.Code == 0 {
 			t.Errorf("the %s does not tell another client", name)
 		}
 		master.Parts().Produce.RejectInternal(nil)
-		if !c.SendBackAsGo("G", at) || !c.SendBackAsGo("G", at+1) {
-			t.Errorf("the %s withholds a success, or the response for a message that does not exist", name)
+		c.SendBackAsGo("G", at)
+		c.ExpectCode(wire.ResponseSuccess)
+		c.SendBackAsGo("G", at+1)
+		if c.Receive().Code == 0 {
+			t.Errorf("the %s accepts a message that does not exist", name)
 		}
 	}
 }

@@ -294,11 +294,12 @@ func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.
 		Seeks:     &c.conn.seeks,
 		Later: func() func(wire.Reply) {
 			end := c.respondLater()
+			misreading := c.conn.misreading(c.cmd)
 			// This function must not use c.cmd. By the time it runs, the worker has reused c.cmd
 			// for another request.
 			return func(reply wire.Reply) {
 				s.countCall(code, stats.Call{Response: int32(reply.Code), Held: true, Oneway: from.oneway}, time.Since(since))
-				end(replyFrame(from.enc, from.opaque, from.oneway, &reply))
+				end(replyFrame(from.enc, from.opaque, from.oneway, misreading.Avoid(reply)))
 			}
 		},
 	}

@@ -106,19 +106,19 @@ func EncodeProperties(properties map[string]any) (text []byte) {
 
 var DeletionOfT = client.Request{Code: wire.RequestDeleteTopicInBroker, Header: wire.TopicRequestHeader{Topic: "T"}}
 
-// SendBackAsGo sends a message back as rocketmq-client-go does, and then makes a request that the
-// same worker queue serves. It reports whether the send-back has got a response.
-func (c *Client) SendBackAsGo(group string, at int64) (answered bool) {
+// SendBackAsGo sends a message back as rocketmq-client-go does, and does not read the response.
+func (c *Client) SendBackAsGo(group string, at int64) {
 	const version = 317
-	opaque := c.Next()
-	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestConsumerSendMsgBack, opaque, 0, wire.LanguageGo, version,
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestConsumerSendMsgBack, c.Next(), 0, wire.LanguageGo, version,
 		SendBackOf(group, at, 1), nil))
-	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestGetConsumerListByGroup, c.Next(), 0, wire.LanguageGo, version, nil, nil))
-	if c.Receive().Opaque != opaque {
-		return false
-	}
-	c.Receive()
-	return true
+}
+
+// IsResponseWithheld makes a request that the broker serves after all earlier requests, and reports
+// whether its response is the next to arrive.
+func (c *Client) IsResponseWithheld() bool {
+	opaque := c.Next()
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestGetConsumerListByGroup, opaque, 0, wire.LanguageGo, wire.Version, nil, nil))
+	return c.Receive().Opaque == opaque
 }
 
 // In the topic S, this broker stores the logical queues 1 and 3 in its queues 0 and 1.

@@ -7,6 +7,7 @@ import (
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -30,7 +31,9 @@ func TestReadOnlyBrokerStoresTheSendBacksOfTheGoClient(t *testing.T) {
 	b := Start(t, With("brokerPermission=4"))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x")))
-	if !c.SendBackAsGo("G", at) || b.Store.Queue(message.ScheduleTopic, 0).Next() != 1 {
+	c.SendBackAsGo("G", at)
+	c.ExpectCode(wire.ResponseSuccess)
+	if b.Store.Queue(message.ScheduleTopic, 0).Next() != 1 {
 		t.Error("the retry is not stored")
 	}
 }
@@ -51,5 +54,46 @@ func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
 		if retries := b.Store.Queue(message.ScheduleTopic, 9).Next(); retries != 1 {
 			t.Errorf("%d retries after the power cut", retries)
 		}
+	})
+}
+
+func TestSendBacksOfOneConnectionShareASync(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		const sendBacks, syncTime = 20, 100 * time.Millisecond
+		disk := faultfs.New()
+		b := Start(t, OnDiskAt(disk, "store"))
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		request := SendBackOf("G", OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x"))), 10)
+		c.MustCall(wire.RequestConsumerSendMsgBack, request, "") // creates the retry topic
+		disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(syncTime) }})
+		began := time.Now()
+		for range sendBacks {
+			const code = wire.RequestConsumerSendMsgBack
+			c.Write(wire.AppendRequest(nil, c.Encoding, code, c.Next(), 0, wire.LanguageJava, wire.Version, request, nil))
+		}
+		for range sendBacks {
+			c.ExpectCode(wire.ResponseSuccess)
+		}
+		if took := time.Since(began); took < syncTime || took > 3*syncTime {
+			t.Errorf("%d send-backs have taken %v with syncs of %v", sendBacks, took, syncTime)
+		}
+	})
+}
+
+// The Go client takes any response for a success, and would move past the message.
+func TestGoClientGetsNoResponseToASendBackWhoseSyncTimesOut(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		b := Start(t, OnDiskAt(disk, "store"), With("syncFlushTimeout=10"))
+		c := Dial(t, b.Addr, wire.EncodingJSON)
+		at := OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x")))
+		c.SendBackAsGo("G", at)
+		c.ExpectCode(wire.ResponseSuccess)
+		disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Gate: NewGate(t)})
+		c.SendBackAsGo("G", at)
+		time.Sleep(time.Second)
+		testutil.Equal(t, "the response is withheld", c.IsResponseWithheld(), true)
 	})
 }

@@ -126,6 +126,7 @@ type Engine interface {
 // Producer is the part of produce.Service that processors use.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
+	Await(end message.PhyOffset) error
 	AwaitFinal() *wire.Error
 	Delay(user account.ID) time.Duration
 	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
@@ -216,6 +217,7 @@ type service struct {
 	settingsChanged atomic.Int64   // time of the last change of settings
 	assignments     *account.Slots // the assignments that wait for a name server
 	assigning       sync.Mutex     // lets one such assignment at a time build its response
+	sendBacks       *account.Slots // the send-backs that wait without a worker
 	cold            coldThresholds
 }
 
@@ -223,6 +225,7 @@ type service struct {
 func Processors(d Deps) map[wire.RequestCode]Processor {
 	s := &service{Deps: d, cold: coldThresholds{byGroup: map[string]int64{}}}
 	s.assignments = account.NewSlots(account.Shares{Limit: assignmentsMax})
+	s.sendBacks = account.NewSlots(account.Shares{Limit: sendBacksWaitingMax})
 	processors := s.functions()
 	for code, process := range processors {
 		row := code.Row()

@@ -85,11 +85,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	m.Purpose = account.SentBack
 	m.Settles = true
 
-	// After the response the consumer moves on, so a failover or a power cut that lost the retry
-	// would lose the message. Apache RocketMQ never waits here.
-	cfg := s.Config.Get()
-	replicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0
-	err := s.Produce.Send(&m, replicated || cfg.SyncFlushed())
+	err := s.Produce.Send(&m, false)
 	r.Delay = s.Produce.Delay(m.Account)
 	if errors.Is(m.Err, store.ErrQueueGone) {
 		// The retry topic was deleted meanwhile. Report success, as if the send-back had come just
@@ -99,7 +95,43 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		return forNow(r, wire.ReplyOf(sendBackFailed(err)))
 	}
 	s.countSentBack(&v, h.Group, bytes.HasPrefix(m.Topic, []byte(wire.DLQPrefix)))
-	return success(nil, nil)
+	return s.awaitSentBack(r, m.PhyOffset+message.PhyOffset(m.Size()))
+}
+
+// sendBacksWaitingMax bounds the send-backs that wait for a sync or for replicas without a worker.
+const sendBacksWaitingMax = 1024
+
+// awaitSentBack responds when the log before end may be acknowledged. After the response the
+// consumer moves on, so a failover or a power cut that lost the retry would lose the message.
+// Apache RocketMQ never waits here.
+//
+// The jobs of a connection run one after another. If the worker waited, each send-back would need a
+// sync of its own, so the worker waits only when too many send-backs are waiting already.
+func (s *service) awaitSentBack(r *Request, end message.PhyOffset) wire.Reply {
+	cfg := s.Config.Get()
+	if isReplicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0; !isReplicated && !cfg.SyncFlushed() {
+		return success(nil, nil)
+	}
+	misreading := r.Cmd.Misreading()
+	await := func() wire.Reply {
+		if err := s.Produce.Await(end); err != nil {
+			rejection := wire.ReplyOf(sendBackFailed(err))
+			rejection.Code = misreading.ForNow(rejection.Code)
+			return rejection
+		}
+		return success(nil, nil)
+	}
+	owner := r.Access.Account()
+	if !s.sendBacks.Take(owner, 1) {
+		return await()
+	}
+	later := r.Later()
+	go func() {
+		defer s.sendBacks.Add(owner, -1)
+		defer s.recoverPending(later)
+		later(await())
+	}()
+	return Pending
 }
 
 // forNow returns a rejection of a send-back that may succeed later. A client that would take it for

@@ -15,6 +15,8 @@ import (
 )
 
 // Send implements Producer and records the message in sent.
+func (b *fixture) Await(message.PhyOffset) error { return nil }
+
 func (b *fixture) Send(m *store.Message, wait bool) error {
 	if b.sendErr != nil {
 		return b.sendErr
