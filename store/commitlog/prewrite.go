@@ -40,6 +40,7 @@ type prewriter struct {
 	isWriting   atomic.Bool  // the file has dirty zeros
 
 	// Owned by the prewriter's goroutine.
+	rest   *time.Timer // after a step; loop.Sleep would allocate a timer each time
 	side   sideView
 	broken *mappedFile       // skipped after a failure
 	locked []*mappedFile     // oldest first, at most lockedFilesMax
@@ -49,7 +50,7 @@ type prewriter struct {
 
 func newPrewriter(l *CommitLog) *prewriter {
 	w := &prewriter{l: l, wakeup: loop.NewSignal(), loops: loop.NewGroup(context.Background()), side: sideView{log: l},
-		ahead: prewriteBytes, stepBytes: prewriteStepBytes}
+		ahead: prewriteBytes, stepBytes: prewriteStepBytes, rest: time.NewTimer(0)}
 	if l.set.Warm {
 		w.ahead = disarmed / 2 // no limit
 		w.stepBytes = l.set.WarmStepBytes
@@ -140,7 +141,8 @@ func (w *prewriter) step() bool {
 		return false
 	}
 	w.written.Store(int64(from) + n)
-	return loop.Sleep(w.loops.Context(), time.Since(began))
+	w.rest.Reset(time.Since(began))
+	return loop.Wait(w.loops.Context(), w.rest.C)
 }
 
 // write dirties and syncs n bytes of f at offset at.

@@ -168,8 +168,7 @@ var Expiring = []string{"mappedFileSizeCommitLog=65536", "fileReservedTime=0", "
 	"deleteConsumeQueueFilesInterval=0", "flushCommitLogLeastPages=0", "flushIntervalCommitLog=10"}
 
 // The flush modes. A test needs AsyncFlush if its sends must be acknowledged while they are not
-// synced, as when it holds the syncs back or cuts the power to lose the end of the log. So does a
-// short count of allocations, which would include those for writing zeros ahead of a new log.
+// synced, as when it holds the syncs back or cuts the power to lose the end of the log.
 const (
 	SyncFlush  = "flushDiskType=SYNC_FLUSH"
 	AsyncFlush = "flushDiskType=ASYNC_FLUSH"

@@ -73,7 +73,7 @@ func TestDelayedAndHalfSendsAllocateNothingEndToEnd(t *testing.T) {
 	} {
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%s %v", name, enc), func(t *testing.T) {
-				b := Start(t, InDir(t.TempDir()), With(AsyncFlush, oneFile(), RareStalls))
+				b := Start(t, InDir(t.TempDir()), With(oneFile(), RareStalls))
 				Dial(t, b.Addr, enc).CreateTopic("Alloc", 4)
 				sendsAllocateNothing(t, b, enc, messages, func(queueID int32) *wire.SendMessageHeader {
 					h := SendHeader("Alloc", queueID,
@@ -95,7 +95,7 @@ func TestHotPullAllocatesNothingEndToEnd(t *testing.T) {
 	for _, size := range []int{128, 4096} { // copied responses, and responses written from the mapping
 		for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 			t.Run(fmt.Sprintf("%d B %v", size, enc), func(t *testing.T) {
-				b := Start(t, InDir(t.TempDir()), With(AsyncFlush, "mappedFileSizeCommitLog=67108864", RareStalls))
+				b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864", RareStalls))
 				c := Dial(t, b.Addr, enc)
 				c.CreateTopic("Hot", 4)
 				body := make([]byte, size)

@@ -19,7 +19,7 @@ import (
 func TestHotPopAndAckAllocateOnlyDeliveries(t *testing.T) {
 	const requests, attempts = 4_000, 3
 	const enc = wire.EncodingJSON // the codes of POP do not fit into a binary header
-	b := Start(t, InDir(t.TempDir()), With(AsyncFlush, "mappedFileSizeCommitLog=67108864", RareStalls))
+	b := Start(t, InDir(t.TempDir()), With("mappedFileSizeCommitLog=67108864", RareStalls))
 	c := Dial(t, b.Addr, enc)
 	c.CreateTopic("Hot", 1)
 	sends := NewPipeline(t, b, 32, wire.AppendSendRequestV2(nil, enc, 1, 0, SendHeader("Hot", 0, "TAGS\x01TagA\x02"), []byte("x")))

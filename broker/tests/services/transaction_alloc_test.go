@@ -14,7 +14,7 @@ import (
 func TestCommitOnTheLoopAllocatesNothing(t *testing.T) {
 	const commits, attempts = 1000, 3
 	const topic = "ATopicWhoseNameIsLongerThanThirtyTwoBytes" // so its conversion to a string would allocate
-	b := Start(t, InDir(t.TempDir()), With(AsyncFlush, RareStalls))
+	b := Start(t, InDir(t.TempDir()), With(RareStalls))
 	c := Transactional{Client: b.Connect()}
 	c.CreateTopic(topic, 1)
 	queue := b.Store.Queue(topic, 0)
