@@ -306,7 +306,7 @@ interop-matrix: require-clients build
 	INTEROP_MATRIX=write INTEROP_TARGET=apache $(GOTEST) $(MATRIX)
 
 # make bench NAME=... [ARGS=...]; docs/internals/benchmarks.md lists the names.
-bench: $(if $(filter production draws,$(NAME)),require-production) $(if $(filter readme,$(NAME)),require-readme) build
+bench: $(if $(filter production draws durable,$(NAME)),require-production) $(if $(filter readme,$(NAME)),require-readme) build
 ifeq ($(NAME),micro)
 	$(GO) test ./... -run '^$$' -bench . -benchmem -cpu 1 $(ARGS)
 else ifeq ($(NAME),dispatch-cost)
@@ -315,7 +315,7 @@ else ifneq ($(filter Measure%,$(NAME)),)
 	$(WITH_BINARY) $(GO) test -tags integration,measure -p 1 ./store/... ./broker/... ./dispatch ./netio ./interop/... -run '^Test$(NAME)' -count=1 -v -timeout 30m $(ARGS)
 else ifeq ($(NAME),compare)
 	$(GO) run ./interop/compare $(ARGS)
-else ifneq ($(filter readme production draws,$(NAME)),)
+else ifneq ($(filter readme production draws durable,$(NAME)),)
 	$(GO) run ./interop/compare $(NAME) $(ARGS)
 else
 	$(error unknown benchmark "$(NAME)"; docs/internals/benchmarks.md lists the names)

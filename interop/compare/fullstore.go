@@ -210,8 +210,7 @@ func (s *side) settle(ctx context.Context) error {
 	if err := s.volume.limit(unlimited); err != nil {
 		return err
 	}
-	dispatched := func() (bool, error) { return isDispatched(ctx, s.Addr(), client.Security{}) }
-	if err := await(ctx, "dispatch", dispatchWaitMax, dispatched); err != nil {
+	if err := s.awaitDispatch(ctx, client.Security{}); err != nil {
 		return err
 	}
 	_, err := s.cpuWhenIdle()

@@ -16,9 +16,13 @@
 //
 // "compare draws", or `make bench NAME=draws`, measures workloads that are drawn at random. It
 // begins in draws.go.
+//
+// "compare durable", or `make bench NAME=durable`, measures what SYNC_FLUSH costs, against the
+// floor and against ASYNC_FLUSH. It begins in durable.go.
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,6 +67,8 @@ func main() {
 		err = productionCommand(ctx, os.Args[2:])
 	case len(os.Args) > 1 && os.Args[1] == "draws":
 		err = drawsCommand(ctx, os.Args[2:])
+	case len(os.Args) > 1 && os.Args[1] == "durable":
+		err = durableCommand(ctx, os.Args[2:])
 	case len(os.Args) == 3 && os.Args[1] == smallApplicationCommand:
 		err = runSmallApplication(ctx, os.Args[2])
 	default:
@@ -79,8 +85,8 @@ func main() {
 	os.Exit(1)
 }
 
-// parse adds the flags that "compare" and "compare production" share, parses the arguments, and
-// returns the selected rows. The durations in o are the defaults.
+// parse adds the flags that the commands with rows share, parses the arguments, and returns the
+// selected rows. The durations and the heap in o are the defaults.
 func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 	pflag.StringVar(&o.binary, "binary", filepath.Join("bin", "peregrine"), "peregrine's binary")
 	pflag.StringVar(&o.earlier, "earlier", "", "also measure this earlier peregrine binary")
@@ -89,9 +95,9 @@ func (o *options) parse(arguments []string, all []*row) ([]*row, error) {
 	pflag.IntVar(&o.rounds, "rounds", 3, "runs of each row on each broker")
 	pflag.DurationVar(&o.duration, "duration", o.duration, "length of one run")
 	pflag.DurationVar(&o.applicationDuration, "app-duration", o.applicationDuration, "length of one run of an application or neighbour row")
-	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's shortest warm-up for each kind of load, which an application row triples; "+
-		"without Apache, the Java client gets a third")
-	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
+	pflag.DurationVar(&o.warm, "warm", o.warm, "Apache's shortest warm-up for each kind of load, which an application row triples "+
+		"except in durable; without Apache, the Java client gets a third")
+	pflag.StringVar(&o.heap, "heap", cmp.Or(o.heap, "4g"), "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores")
 	pflag.StringVar(&o.profiles, "profile", "", "run each row once more, and save peregrine's profiles in DIR/ROW")
 	if err := pflag.CommandLine.Parse(arguments); err != nil {

@@ -79,6 +79,12 @@ type sample struct {
 	syncs                             float64  // of the log, per message
 	amplification                     float64  // the bytes that the device has written, per byte of log
 	spikes                            []string // the worst, each with what is known of its cause
+
+	// Rows of "compare durable" have these too.
+	deviceBytes    float64 // written, per message
+	aloneP50       float64 // ms, without the neighbour
+	bandwidthShare float64 // of the volume, that the neighbour's records take
+	kernelCPU      float64 // µs per message, of all kernel threads of the machine
 }
 
 // fields returns all figures, by their names in a file of saved samples.
@@ -88,7 +94,8 @@ func (m *sample) fields() map[string]*float64 {
 		"slowest": &m.slowest, "reads": &m.reads, "readMB": &m.readMB, "writes": &m.writes,
 		"deleted": &m.deleted, "downtime": &m.downtime, "seconds": &m.seconds, "repeated": &m.repeated,
 		"p999": &m.p999, "controlP999": &m.controlP999, "controlSlowest": &m.controlSlowest, "syncs": &m.syncs,
-		"amplification": &m.amplification}
+		"amplification": &m.amplification, "deviceBytes": &m.deviceBytes, "aloneP50": &m.aloneP50,
+		"bandwidthShare": &m.bandwidthShare, "kernelCPU": &m.kernelCPU}
 }
 
 // addProblems adds the problems of another run to those of m.
@@ -113,6 +120,9 @@ func (m sample) MarshalJSON() ([]byte, error) {
 func (m sample) describe(r *row) string {
 	if r == startRow {
 		return fmt.Sprintf("%.3f s to the first send", m.downtime)
+	}
+	if r.durable != nil {
+		return m.describeDurable(r)
 	}
 	if r.isTail() {
 		return m.describeTail()
@@ -359,8 +369,7 @@ func (c *comparison) measureGenerated(ctx context.Context, s *side, r *row, dura
 	}
 	rep, err := bench.Run(ctx, o, io.Discard)
 	if err == nil {
-		dispatched := func() (bool, error) { return isDispatched(ctx, s.Addr(), o.Security) }
-		err = errors.Join(beforeErr, await(ctx, "dispatch", dispatchWaitMax, dispatched))
+		err = errors.Join(beforeErr, s.awaitDispatch(ctx, o.Security))
 	}
 	if err != nil {
 		return m, err
@@ -406,6 +415,13 @@ func (m *sample) addReport(rep *bench.Report) uint64 {
 		}
 	}
 	return messages
+}
+
+func (s *side) awaitDispatch(ctx context.Context, security client.Security) error {
+	if s.isRelay { // it has no queues to dispatch to
+		return nil
+	}
+	return await(ctx, "dispatch", dispatchWaitMax, func() (bool, error) { return isDispatched(ctx, s.Addr(), security) })
 }
 
 // isDispatched reports whether every record of the log is in its queue.

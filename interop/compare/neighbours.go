@@ -56,8 +56,7 @@ func (c *comparison) measureNeighbour(ctx context.Context, s *side, r *row, dura
 	m.problems = rep.Failures
 
 	// This broker's work for the neighbour must not reach into the run of the next side.
-	dispatched := func() (bool, error) { return isDispatched(ctx, s.Addr(), client.Security{}) }
-	if err := await(ctx, "dispatch", dispatchWaitMax, dispatched); err != nil {
+	if err := s.awaitDispatch(ctx, client.Security{}); err != nil {
 		return m, err
 	}
 	syscall.Sync()

@@ -130,6 +130,10 @@ func (o *options) prepareHost(host *cleanup) (err error) {
 	if o.cgroup, err = openCgroup(host); err != nil {
 		return err
 	}
+	return o.buildVolumeProgram()
+}
+
+func (o *options) buildVolumeProgram() error {
 	return execute("go", "build", "-C", filepath.Join("interop", "volume"), "-buildvcs=false", "-o", o.volumeProgram())
 }
 

@@ -16,7 +16,7 @@ import (
 
 const replicaCount = 3
 
-// replica is a broker of the setup replicated. It implements interop.Broker.
+// replica is a broker of the setup replicated, or the relay. It implements interop.Broker.
 type replica struct {
 	process                     *interop.Process
 	dir, addr, nameServer, http string
@@ -77,6 +77,13 @@ func (s *side) startReplicas(ctx context.Context, o *options) error {
 		}
 		return false, nil
 	})
+}
+
+// startReplicasOnVolume puts the directories of all replicas on the side's volume.
+func (s *side) startReplicasOnVolume(ctx context.Context, o *options) error {
+	defer func(was string) { s.dir = was }(s.dir)
+	s.dir = s.storeDir()
+	return s.startReplicas(ctx, o)
 }
 
 // hasAllSlaves reports whether a broker is the master, and both its slaves are in sync.

@@ -46,6 +46,8 @@ type row struct {
 	volumeLoad
 	// tail, if set, is the load. The store is then empty, and on a volume whatever the setup.
 	tail *tailLoad
+	// durable is set in the rows of "compare durable", in which each side has its own setup.
+	durable *durableLoad
 }
 
 func (r *row) isApplication() bool { return r.applicationRate > 0 }

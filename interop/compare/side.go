@@ -35,6 +35,7 @@ type side struct {
 	name   string
 	binary string // empty for Apache
 
+	isRelay         bool              // the binary runs `bench relay` instead of a broker
 	isVolumeControl bool              // see row.hasControlOnVolume
 	settings        map[string]string // added to the settings of the setup
 	needsGRPC       bool              // Apache runs inside its proxy in every setup

@@ -34,7 +34,12 @@ type smallApplication struct {
 	Size     int    // of a body; bodyBytes by default
 	Queues   int    // 4 by default
 	HasKeys  bool
+
+	IsPoisson   bool // the sends are at random times
+	OmitsWarmup bool // the first messages count too
 }
+
+func nothingBeside() (sample, error) { return sample{}, nil }
 
 // runSmallApplication is the child process. It prints an empty line when the measurement begins,
 // and then a bench.Report.
@@ -56,9 +61,12 @@ func runSmallApplication(ctx context.Context, description string) error {
 	}
 	o.Properties = 1
 	o.Rate = a.Rate
-	o.Warmup = smallWarmup
+	o.Poisson = a.IsPoisson
+	if !a.OmitsWarmup {
+		o.Warmup = smallWarmup
+	}
 	o.OmitsSeries = true
-	o.Started = func() { time.AfterFunc(smallWarmup, func() { fmt.Println() }) }
+	o.Started = func() { time.AfterFunc(o.Warmup, func() { fmt.Println() }) }
 	rep, err := bench.Run(ctx, o, io.Discard)
 	if err != nil {
 		return err
@@ -75,7 +83,7 @@ func (a smallApplication) measureWithControl(ctx context.Context, control *side,
 	var running errgroup.Group
 	running.Go(func() (err error) {
 		same := smallApplication{Addr: control.Addr(), Rate: smallRate, Duration: a.Duration}
-		other, err = same.measure(ctx, func() (sample, error) { return sample{}, nil })
+		other, err = same.measure(ctx, nothingBeside)
 		return err
 	})
 	m, err := a.measure(ctx, beside)

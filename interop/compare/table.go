@@ -105,18 +105,27 @@ func figures(values ...float64) string {
 }
 
 func render(heading string, results []result, columns []column) string {
-	var table strings.Builder
-	line := func(first string, cell func(column) string) {
-		table.WriteString("| " + first + " |")
-		for _, c := range columns {
-			table.WriteString(" " + cell(c) + " |")
-		}
-		table.WriteString("\n")
+	titles := []string{heading}
+	for _, c := range columns {
+		titles = append(titles, c.title)
 	}
-	line(heading, func(c column) string { return c.title })
-	line("---", func(column) string { return "---:" })
+	var lines [][]string
 	for _, res := range results {
-		line(res.title, func(c column) string { return c.cell(res) })
+		cells := []string{res.title}
+		for _, c := range columns {
+			cells = append(cells, c.cell(res))
+		}
+		lines = append(lines, cells)
+	}
+	return markdownTable(titles, lines)
+}
+
+// markdownTable aligns all columns but the first to the right.
+func markdownTable(titles []string, lines [][]string) string {
+	alignments := append([]string{"---"}, slices.Repeat([]string{"---:"}, len(titles)-1)...)
+	var table strings.Builder
+	for _, cells := range append([][]string{titles, alignments}, lines...) {
+		table.WriteString("| " + strings.Join(cells, " | ") + " |\n")
 	}
 	return table.String()
 }

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -163,16 +162,8 @@ func (c *comparison) prepareForTail(ctx context.Context, s *side, r *row) error 
 		return err
 	}
 	s.launcher = []string{"nice", "-n", liveNice}
-	image := filepath.Join(s.dir, "image")
-	format := []string{"mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-N", "65536", image}
-	if r.tail.fileSystem == "xfs" {
-		format = []string{"mkfs.xfs", "-q", "-s", "size=4096", image}
-	}
-	err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, r.imageBytes()), execute(format[0], format[1:]...))
+	err := s.mountEmptyVolume(ctx, &c.options, r.tail.fileSystem, r.imageBytes())
 	if err != nil {
-		return err
-	}
-	if err := s.mountVolume(ctx, &c.options, image); err != nil {
 		return err
 	}
 	if kib := r.tail.readAheadKiB; kib > 0 {
@@ -180,11 +171,8 @@ func (c *comparison) prepareForTail(ctx context.Context, s *side, r *row) error 
 			return err
 		}
 	}
-	if r.setup == replicated { // the directories of all replicas are on the volume
-		dir := s.dir
-		s.dir = s.storeDir()
-		err = s.startReplicas(ctx, &c.options)
-		s.dir = dir
+	if r.setup == replicated {
+		err = s.startReplicasOnVolume(ctx, &c.options)
 	} else {
 		err = s.startBroker(ctx, &c.options)
 	}
@@ -198,7 +186,7 @@ func (c *comparison) prepareForTail(ctx context.Context, s *side, r *row) error 
 		warmup.Duration = lowRateWarmFactor * c.warm
 		fmt.Fprintf(os.Stderr, "%-13s %-9s warms up for %v\n", r.name, s.name, warmup.Duration)
 	}
-	if _, err := warmup.measure(ctx, func() (sample, error) { return sample{}, nil }); err != nil {
+	if _, err := warmup.measure(ctx, nothingBeside); err != nil {
 		return err
 	}
 	if r.setup == replicated {

@@ -41,18 +41,33 @@ func (s *side) jitShare(before, total time.Duration) float64 {
 	return min(float64(max(s.jitCPU()-before, 0))/float64(max(total, 1)), 1)
 }
 
-// switchCounts holds the context switches by thread, so that one that exits subtracts nothing.
-type switchCounts map[string]int64
+// threadCounts holds a counter of each thread, so that a thread that exits subtracts nothing.
+type threadCounts map[string]int64
 
-func (s *side) threadSwitches() switchCounts {
-	counts := switchCounts{}
+func (s *side) threadSwitches() threadCounts {
+	counts := threadCounts{}
 	for _, dir := range s.threads() {
 		_, counts[dir] = schedulerStats(dir)
 	}
 	return counts
 }
 
-func (counts switchCounts) since(before switchCounts) (sum int64) {
+// kernelThreadTimes returns the CPU time of each kernel thread in nanoseconds. These threads are
+// the children of process 2. A container does not see them, and gets no counts.
+func kernelThreadTimes() threadCounts {
+	counts := threadCounts{}
+	if name, _ := os.ReadFile("/proc/2/comm"); string(name) != "kthreadd\n" {
+		return counts
+	}
+	children, _ := os.ReadFile("/proc/2/task/2/children")
+	for pid := range strings.FieldsSeq(string(children)) {
+		used, _ := schedulerStats("/proc/" + pid)
+		counts[pid] = int64(used)
+	}
+	return counts
+}
+
+func (counts threadCounts) since(before threadCounts) (sum int64) {
 	for dir, n := range counts {
 		sum += max(n-before[dir], 0)
 	}

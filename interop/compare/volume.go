@@ -38,6 +38,8 @@ type limits struct {
 	operations, megabytes int
 }
 
+func (l limits) bytes() float64 { return 1e6 * float64(l.megabytes) }
+
 var (
 	unlimited = limits{}
 	standard  = limits{"standard", 3000, 125}
@@ -127,6 +129,19 @@ func (s *side) mountVolume(ctx context.Context, o *options, image string, flags 
 	}
 	s.later(func() error { return execute("umount", s.storeDir()) })
 	return ctx.Err()
+}
+
+// mountEmptyVolume mounts a new, sparse image. The file system is ext4, unless it is "xfs".
+func (s *side) mountEmptyVolume(ctx context.Context, o *options, fileSystem string, bytes int64) error {
+	image := filepath.Join(s.dir, "image")
+	format := []string{"mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-N", "65536", image}
+	if fileSystem == "xfs" {
+		format = []string{"mkfs.xfs", "-q", "-s", "size=4096", image}
+	}
+	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, bytes), execute(format[0], format[1:]...)); err != nil {
+		return err
+	}
+	return s.mountVolume(ctx, o, image)
 }
 
 func checkRunning(p *interop.Process) error {
