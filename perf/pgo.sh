@@ -40,7 +40,8 @@ load grpc e2e --protocol grpc --rate 0
 "$peregrine" config set flushDiskType=ASYNC_FLUSH -n 127.0.0.1:9878 --yes
 load async send --encoding binary
 # Messages that arrive alone and meet a held pull, pop or receive take other paths than pipelines.
-go run ./interop/compare --binary "$peregrine" --apache=false --only app-pull,app-pop,app-grpc --rounds 1 --app-duration 2s \
+# "durable" takes their profiles with SYNC_FLUSH, the default.
+go run ./interop/compare durable --binary "$peregrine" --apache=false --only app-pull,app-pop,app-grpc --rounds 1 --app-duration 2s \
   --dir "$dir" --profile "$dir"
 # Strip the binary's local path. Padding the name to the same length keeps the protobuf valid.
 path=$(realpath "$peregrine")
