@@ -4,6 +4,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"peregrine/internal/message"
@@ -76,6 +77,25 @@ func TestPrewritingBeginsAtTheNextPage(t *testing.T) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	testutil.Equal(t, "the offset of the first zeros", w.from, sysio.PageSize)
+}
+
+// A write to a part of an evicted page would make the event loop wait for a read.
+func TestAnAppendWritesAWholePrewrittenPage(t *testing.T) {
+	x := faultfs.New()
+	l := openLog(t, x, storetest.Settings("/s", withSyncFlush, largeFiles))
+	testutil.Eventually(t, "the first zeros", func() bool { return l.Warm().AheadBytes > 0 })
+	var writtenTo atomic.Int64
+	x.Observe(func(e faultfs.Event) {
+		if e.Done && e.Op == faultfs.OpWrite {
+			writtenTo.Store(max(writtenTo.Load(), e.Off+e.N))
+		}
+	})
+	for _, size := range []int{9000, 1, 3000, 1000, 4096} {
+		appendBody(t, l, &Sequence{}, strings.Repeat("x", size))
+		pageEnd := (int64(l.Wrote()) + sysio.PageSize - 1) &^ (sysio.PageSize - 1)
+		testutil.Equal(t, "the end of the writes", writtenTo.Load(), pageEnd)
+		testutil.Equal(t, "the bytes after the log", l.curData[l.Wrote():pageEnd], make([]byte, pageEnd-int64(l.Wrote())))
+	}
 }
 
 func fill(t *testing.T, l *CommitLog, end message.PhyOffset) {

@@ -2,6 +2,7 @@ package commitlog
 
 import (
 	"peregrine/internal/message"
+	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
@@ -54,7 +55,7 @@ func (l *CommitLog) flushScratch() error {
 	if len(l.scratch) == 0 {
 		return nil
 	}
-	if err := l.pwrite(l.scratch, l.pendingAt); err != nil {
+	if err := l.pwrite(l.paddedScratch(), l.pendingAt); err != nil {
 		return err
 	}
 	l.scratch = l.scratch[:0]
@@ -63,6 +64,22 @@ func (l *CommitLog) flushScratch() error {
 		l.scratch = make([]byte, 0, n)
 	}
 	return nil
+}
+
+// paddedScratch returns the buffer, with zeros up to the end of a prewritten page that it enters.
+// If the kernel has evicted that page, a write to only a part of it would first read it from the
+// disk, and the event loop would wait for that read.
+func (l *CommitLog) paddedScratch() []byte {
+	end := int64(l.pendingAt-l.cur.start) + int64(len(l.scratch))
+	inLastPage := end % sysio.PageSize
+	padded := int64(len(l.scratch)) + sysio.PageSize - inLastPage
+	entersPage := 0 < inLastPage && inLastPage <= int64(len(l.scratch))
+	isPrewritten := int64(l.pendingAt)+padded <= min(l.prewrite.written.Load(), int64(l.cur.end()))
+	if !entersPage || !isPrewritten || padded > int64(cap(l.scratch)) {
+		return l.scratch
+	}
+	clear(l.scratch[len(l.scratch):padded])
+	return l.scratch[:padded]
 }
 
 // writeBlank writes the end-of-file mark.
