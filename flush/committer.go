@@ -106,7 +106,8 @@ type Committer struct {
 	// wakeAt is the offset at which a request wakes the flusher, or awake.
 	wakeAt atomic.Int64
 	_      [cacheLinePad]byte
-	// urgent is the highest offset passed to Wait. It is synced immediately, even in ASYNC_FLUSH.
+	// urgent is the highest offset passed to Wait, or the end of the log at a change to
+	// ASYNC_FLUSH. It is synced immediately, even in ASYNC_FLUSH.
 	urgent atomic.Int64
 	// failure is the sticky error, or nil.
 	failure atomic.Pointer[SyncError]
@@ -148,6 +149,10 @@ func (c *Committer) Configure(p Pace) { c.pace.Store(&p) }
 // SetSync changes Options.Sync. It is safe for concurrent use.
 func (c *Committer) SetSync(on bool) {
 	c.syncFlush.Store(on)
+	if !on {
+		// From now on no event loop ends a sync that it has started, so the flusher must.
+		raise(&c.urgent, int64(c.log.Wrote()))
+	}
 	c.wakeFlusher(c.wakeAt.Load())
 }
 

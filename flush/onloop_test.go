@@ -145,3 +145,34 @@ func TestAFailedSyncOfALoopIsNeverAcknowledged(t *testing.T) {
 		}
 	})
 }
+
+// In ASYNC_FLUSH no loop ends a sync. If the flusher left the loop's last sync until its own next
+// sync was due, it would take the one for the other, and later records would miss the loss window.
+func TestAChangeToAsyncFlushDuringASyncOfALoop(t *testing.T) {
+	const lossWindow = 100 * time.Millisecond
+	for name, changesAfterSync := range map[string]bool{"during the sync": false, "by a subscriber": true} {
+		synctest.Test(t, func(t *testing.T) {
+			log := &fakeAsyncLog{}
+			var c *Committer
+			c = started(t, log, Options{Sync: true, Pace: Pace{LossWindow: lossWindow}}, func(upTo message.PhyOffset, _ error) {
+				if changesAfterSync && upTo == 100 {
+					c.SetSync(false)
+				}
+			})
+			synctest.Wait()
+			c.SyncOnLoop(log.append(100), thisLoop)
+			end := log.append(100)
+			if !changesAfterSync {
+				c.SetSync(false)
+			}
+			time.Sleep(asyncSyncTime)
+			c.SyncOnLoop(end, thisLoop)
+			c.SyncOnLoop(log.append(100), thisLoop)
+
+			time.Sleep(lossWindow / 2)
+			testutil.Equal(t, name+": the age of a running sync", c.SyncAge(), 0)
+			time.Sleep(lossWindow / 2)
+			testutil.Equal(t, name+": the flushed offset after the loss window", c.Flushed(), log.Wrote())
+		})
+	}
+}
