@@ -3,6 +3,7 @@
 package commitlog
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -60,12 +61,48 @@ func TestSyncTakesAStartedSyncOver(t *testing.T) {
 	}
 }
 
+// The kernel reports a failed write only once. A writeback that ran beside the started sync could
+// take that report, and the sync would then seem to have succeeded.
+func TestWriteBackWaitsForAStartedSync(t *testing.T) {
+	l, eventFD := openRealLog(t)
+	appendBody(t, l, &Sequence{}, "first")
+	testutil.Equal(t, "the sync starts", l.StartSync(eventFD), true)
+	testutil.Must(t, l.WriteBack())
+	testutil.Equal(t, "the flushed offset", l.Flushed(), l.Wrote())
+}
+
+func TestAStartedSyncThatFailsMakesNothingDurable(t *testing.T) {
+	l, eventFD := openRealLog(t)
+	appendBody(t, l, &Sequence{}, "first")
+	testutil.Equal(t, "the sync starts", l.StartSync(eventFD), true)
+	awaitSignal(t, eventFD)
+
+	// A test cannot make the real disk fail. But a closed syncer reports an error as the result.
+	l.asyncSyncer.Close()
+	testutil.Equal(t, "the sync is running", l.PollSync(), false)
+	testutil.Equal(t, "the flushed offset", l.Flushed(), 0)
+	if flushed, err := l.Sync(l.Wrote()); flushed != 0 || !errors.Is(err, unix.EINVAL) {
+		t.Errorf("the next Sync returned %d and %v, want 0 and the error of the started sync", flushed, err)
+	}
+}
+
+// A power cut could take the whole file, with the records that the sync has covered.
+func TestNoSyncStartsBeforeTheNameOfTheFileIsDurable(t *testing.T) {
+	l, eventFD := openRealLog(t)
+	appendBody(t, l, &Sequence{}, "first")
+	l.AwaitAllocator() // it syncs the directory too
+	l.syncedDir.Store(0)
+	testutil.Equal(t, "the sync starts", l.StartSync(eventFD), false)
+}
+
 // The kernel would sync only one of the files.
 func TestNoSyncStartsAcrossTwoFiles(t *testing.T) {
 	l, eventFD := openRealLog(t)
 	for queue := new(Sequence); int64(l.Wrote()) <= l.set.SegmentBytes; {
 		appendBody(t, l, queue, strings.Repeat("x", int(l.set.SegmentBytes/8)))
 	}
+	l.AwaitAllocator()
+	l.syncedDir.Store(int64(l.Wrote())) // a name that is not durable would prevent the start too
 	testutil.Equal(t, "the sync starts", l.StartSync(eventFD), false)
 }
 
