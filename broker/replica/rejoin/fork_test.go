@@ -35,6 +35,7 @@ func TestFindFork(t *testing.T) {
 		"an emptied master that has crashed": {"X", "abc", evidence{forks: offsets{0}, isUnrelated: true}, none},
 		"the same, with a slave of Apache":   {"X", "abc", evidence{forks: offsets{0}}, none},
 		"another broker that has crashed":    {"UVW", "abcde", evidence{forks: offsets{3}}, none},
+		"another group with equal records":   {"abc", "abcde", evidence{forks: offsets{3}, isUnrelated: true}, none},
 		"a restored backup":                  {"abc", "abcde", evidence{}, none},
 		"a backup from after a crash":        {"abcX", "abcXYZ", evidence{forks: offsets{3}}, none},
 		"a backup that has run and crashed":  {"abUV", "abcde", evidence{forks: offsets{4}}, none},
