@@ -120,6 +120,36 @@ func TestUnwaitedSendsBecomeVisible(t *testing.T) {
 	})
 }
 
+// An event loop starts a sync itself only on a real disk. In the other tests of this file, the
+// flusher performs each sync.
+func TestEventLoopsFinishTheirSyncsOnARealDisk(t *testing.T) {
+	const loops, rounds = 4, 10
+	b := Start(t, InDir(t.TempDir()), With(SyncFlush, SmallFiles, fmt.Sprint("peregrine.eventLoops=", loops)))
+	reader := Dial(t, b.Addr, wire.EncodingBinary)
+	reader.CreateTopic("T", 2)
+	var senders [loops]*Client
+	for i := range senders {
+		senders[i] = Dial(t, b.Addr, wire.EncodingBinary)
+	}
+	for round := range rounds {
+		// One sender, then two at once, and so on.
+		active := senders[:round%loops+1]
+		for _, c := range active {
+			c.Write(wire.AppendSendRequestV2(nil, c.Encoding, c.Next(), 0, SendHeader("T", 0, ""), []byte("awaited")))
+		}
+		for _, c := range active {
+			response := c.Receive()
+			testutil.Equal(t, "the response code", wire.ResponseCode(response.Code), wire.ResponseSuccess)
+			if int64(b.Store.Flushed()) <= OffsetOf(t, response) {
+				t.Fatal("acknowledged before the sync")
+			}
+		}
+	}
+	c := senders[0]
+	c.Write(wire.AppendSendRequestV2(nil, c.Encoding, c.Next(), wire.FlagOneway, SendHeader("T", 1, ""), []byte("one-way")))
+	reader.Drain("T", 1, 0, 1)
+}
+
 // A failed sync is final: the waiting send and all later ones are rejected, and none becomes
 // visible.
 func TestFailedSyncIsFinal(t *testing.T) {
