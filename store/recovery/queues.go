@@ -61,7 +61,7 @@ func (r *recovery) truncateQueuesToLog(end message.PhyOffset) error {
 		r.hadUnitsPastEnd = true
 		// A crash or the truncation of a replica explains such units. A clean shutdown does not.
 		r.dir.Losses.Report(r.report.Clean, r.logger.Warn, "queues point past the end of the log; truncating them",
-			"hint", "the messages are lost and their offsets will be reused",
+			"hint", "their offsets will be reused; the messages are lost, unless this is a slave whose master has them",
 			"end", int64(end), "units", n, "referencedUpTo", newest.Load())
 	}
 	return err
