@@ -37,7 +37,7 @@ func awaitCompaction(b *Broker, n int64) {
 func TestCompactionTopic(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	b := Start(t, InDir(dir), With(ExpiringCompaction...))
+	b := Start(t, InDir(dir), With(ExpiringCompaction...), With(AsyncFlush))
 	c := Dial(t, b.Addr, wire.EncodingJSON)
 	c.CreateWith("T", compacted)
 	ExpectRemark(t, c.Send(SendHeader("T", 0, "KEYS\x01 \x02"), []byte("x")), wire.ResponseMessageIllegal, "key is missing")

@@ -57,7 +57,7 @@ func TestCorruptionAfterCleanShutdown(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			fsys := faultfs.New()
-			settings := []string{SmallFiles, "mappedFileSizeConsumeQueue=" + strconv.Itoa(unitBytes*1000)}
+			settings := []string{AsyncFlush, SmallFiles, "mappedFileSizeConsumeQueue=" + strconv.Itoa(unitBytes*1000)}
 			b := Start(t, OnDiskAt(fsys, "/s"), With(settings...))
 			c := Dial(t, b.Addr, wire.EncodingBinary)
 			var want []string

@@ -46,7 +46,7 @@ func TestReadOnlyIndexDirectory(t *testing.T) {
 
 func readOnlyIndex(t *testing.T, fsys sysio.FS, dir string, lift func() error) {
 	const messages = 5000
-	b := Start(t, OnDiskAt(fsys, dir), With(SmallFiles))
+	b := Start(t, OnDiskAt(fsys, dir), With(AsyncFlush, SmallFiles))
 	c := Dial(t, b.Addr, wire.EncodingBinary)
 	for i := range messages {
 		c.MustSend(SendHeader("T", 0, keyProperties(fmt.Sprint("k", i))), []byte("x"))

@@ -168,7 +168,8 @@ var Expiring = []string{"mappedFileSizeCommitLog=65536", "fileReservedTime=0", "
 	"deleteConsumeQueueFilesInterval=0", "flushCommitLogLeastPages=0", "flushIntervalCommitLog=10"}
 
 // The flush modes. A test needs AsyncFlush if its sends must be acknowledged while they are not
-// synced, as when it holds the syncs back or cuts the power to lose the end of the log.
+// synced, as when it holds the syncs back or cuts the power to lose the end of the log. A test
+// that fills a store with thousands of blocking sends uses it to save time.
 const (
 	SyncFlush  = "flushDiskType=SYNC_FLUSH"
 	AsyncFlush = "flushDiskType=ASYNC_FLUSH"

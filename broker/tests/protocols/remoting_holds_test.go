@@ -127,7 +127,7 @@ func TestRareTagsArrivePromptly(t *testing.T) {
 	const every = 1_000
 	messages := testutil.Rounds(4_000, 20_000)
 	Shapes(t, func(t *testing.T, settings ...string) {
-		b := Start(t, InDir(t.TempDir()), With(settings...), With("mappedFileSizeCommitLog=67108864"))
+		b := Start(t, InDir(t.TempDir()), With(settings...), With(AsyncFlush, "mappedFileSizeCommitLog=67108864"))
 		consumer, producer := Dial(t, b.Addr, wire.EncodingBinary), Dial(t, b.Addr, wire.EncodingBinary)
 		producer.CreateTopic("Rare", 1)
 		sent := make(chan time.Time, messages/every)
