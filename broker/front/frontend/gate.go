@@ -39,7 +39,7 @@ type gateQueue struct {
 	appended time.Time // of the batch that is being committed
 	timeout  Deadline  // fires no later than the timeout of the oldest send
 
-	// storedAt is when the oldest send was first seen to wait only for replicas, like
+	// storedAt is since when the oldest send has always waited only for replicas, like
 	// gatedSend.since, or 0.
 	storedAt int64
 	usual    stalls.Usual // of the oldest send of each release
@@ -136,7 +136,12 @@ func (q *gateQueue) release() {
 		q.slaveTimeouts.Add(1)
 		q.answerOldest(now, produce.ErrNoSlave)
 	}
-	if q.storedAt == 0 && q.len() > 0 && q.sends[q.head].end <= gate.Stored() {
+	// A slave may report the waiting sends in several steps. The sends that remain have then been
+	// waiting for that slave too, so storedAt stays.
+	switch {
+	case q.len() == 0 || q.sends[q.head].end > gate.Stored():
+		q.storedAt = 0
+	case q.storedAt == 0:
 		q.storedAt = now
 	}
 }
@@ -197,7 +202,6 @@ func (q *gateQueue) answerOldest(now int64, err *wire.Error) {
 	response := q.bytes[q.at : q.at+w.size]
 	q.at += w.size
 	q.head++
-	q.storedAt = 0
 	q.charge(w.owner, -gatedBytes-w.size)
 	waited := time.Duration(now - w.since)
 	if !w.conn.Attach() || (err == nil && waited < w.delay && w.conn.delayResponse(w, response)) {
