@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 
+	"peregrine/internal/syncprobe"
 	"peregrine/internal/sysio"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -65,26 +65,18 @@ func (l *CommitLog) probeHealth() {
 	l.lastFailure.CompareAndSwap(p, nil)
 }
 
-// probe writes and syncs a temporary file in dir. Apache RocketMQ does not start with an unknown
-// file in the log directory, so the file is unlinked first, and durably: a power cut could bring it
-// back even after a clean shutdown. If a crash comes before that, the next start removes it.
+// probe writes and syncs a temporary file in dir. If a crash comes before that file is unlinked,
+// the next start removes it.
 func probe(fsys sysio.FS, dir string) error {
 	path := filepath.Join(dir, format.ProbeName)
 	if err := fsys.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	file, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_EXCL, sysio.FileMode)
+	file, err := syncprobe.Create(fsys, path)
 	if err != nil {
 		return err
 	}
-	err = fsys.Remove(path)
-	if err == nil {
-		err = fsys.SyncDir(dir)
-	}
-	if err == nil {
-		_, err = file.WriteAt(make([]byte, probeBytes), 0)
-	}
-	if err == nil {
+	if _, err = file.WriteAt(make([]byte, probeBytes), 0); err == nil {
 		err = file.Sync()
 	}
 	return errors.Join(err, file.Close())
