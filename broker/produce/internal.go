@@ -97,9 +97,9 @@ func (s *Service) Durable(end message.PhyOffset) error {
 	return s.gate.WaitFinal(end, deadline)
 }
 
-// AwaitFinal blocks until no failover can undo what has been appended so far, or for slaveTimeout.
-func (s *Service) AwaitFinal() *wire.Error {
-	if err := s.gate.WaitFinal(s.store.Wrote(), time.Now().Add(message.Millis(s.settings.Load().SlaveTimeout).Duration())); err != nil {
+// AwaitAppended is Await for all that has been appended so far.
+func (s *Service) AwaitAppended() *wire.Error {
+	if err := s.Await(s.store.Wrote()); err != nil {
 		return StoreError(err)
 	}
 	return nil

@@ -101,38 +101,47 @@ func illegalRecall(reason string) *wire.Error {
 // (RecallMessageProcessor). It blocks until that may be acknowledged. As in Apache RocketMQ, it
 // also succeeds if no such message is pending. A handle that is malformed, is for another topic or
 // broker, or is past its time gets ILLEGAL_OPERATION.
-func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error) {
+func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, _ *wire.Error) {
+	uniqKey, end, err := s.StoreRecall(by, topic, handle)
+	if err != nil {
+		return "", err
+	}
+	return uniqKey, s.AwaitRecall(end)
+}
+
+// StoreRecall is the part of Recall that does not wait. It returns the end of the recall's record.
+func (s *Service) StoreRecall(by account.ID, topic, handle string) (uniqKey string, end message.PhyOffset, err *wire.Error) {
 	set, began := s.settings.Load(), s.store.Now()
 	h, ok := timer.ParseHandle(handle)
 	switch {
 	case !set.RecallMessageEnable:
-		return "", errRecallOff
+		return "", 0, errRecallOff
 	case s.rejection.Load() != nil, began < message.Millis(set.StartAcceptSendRequestTimeStamp),
 		int32(set.BrokerPermission)&topics.PermWrite == 0 && !set.AllowRecallWhenBrokerNotWriteable:
-		return "", wire.NewError(wire.ResponseServiceNotAvailable, "recall failed, broker service not available")
+		return "", 0, wire.NewError(wire.ResponseServiceNotAvailable, "recall failed, broker service not available")
 	case s.topics.Find(topic) == nil:
-		return "", wire.NewError(wire.ResponseTopicNotExist, fmt.Sprintf("recall failed, the topic[%.255s] not exist", topic))
+		return "", 0, wire.NewError(wire.ResponseTopicNotExist, fmt.Sprintf("recall failed, the topic[%.255s] not exist", topic))
 	case !ok:
-		return "", illegalRecall("recall handle is invalid")
+		return "", 0, illegalRecall("recall handle is invalid")
 	case h.Topic != topic:
-		return "", illegalRecall("topic not match")
+		return "", 0, illegalRecall("topic not match")
 	case h.Broker != set.BrokerName:
-		return "", illegalRecall("the handle is from another broker")
+		return "", 0, illegalRecall("the handle is from another broker")
 	case h.Time <= began, int64(h.Time-began) > set.TimerMaxDelaySec*1000+1: // a handle's time may be 1 ms late
-		return "", errRecallTime
+		return "", 0, errRecallTime
 	}
 	m := store.Message{Record: h.Recall(began), Account: by, Purpose: account.Sent}
 	m.BornHost = s.storeHost
 	if len(m.Properties) > message.PropertiesBytesMax { // a client can make up any id in a handle
-		return "", illegalRecall("recall handle is invalid")
+		return "", 0, illegalRecall("recall handle is invalid")
 	}
 	// Check the user's quota before charging the recall. Otherwise a recall that the quota refuses
 	// would still use up a part of the user's share.
 	if err := s.writes.CheckProduce(by); err != nil {
-		return "", err
+		return "", 0, err
 	}
 	if err := s.chargeTimer(owners.Recalls, by, &m, h.Time); err != nil {
-		return "", err
+		return "", 0, err
 	}
 
 	// Only a recall that is stored before the due time is certain to be seen by delivery. A later
@@ -140,19 +149,23 @@ func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, e
 	m.Lifetime = &store.Lifetime{Until: h.Time}
 	failure := s.Send(&m, false) // without waiting, it fails only with a *wire.Error
 	if errors.Is(m.Err, store.ErrTooLate) {
-		return "", errRecallTime
+		return "", 0, errRecallTime
 	}
 	if errors.As(failure, &err) {
-		return "", err
+		return "", 0, err
 	}
 	if s.idempotence != nil {
 		s.idempotence.Cancel(&m.Record)
 	}
+	return h.UniqKey, m.PhyOffset + message.PhyOffset(m.Size()), nil
+}
+
+// AwaitRecall blocks until the recall whose record ends at end may be acknowledged.
+func (s *Service) AwaitRecall(end message.PhyOffset) *wire.Error {
 	// Apache RocketMQ reports success after a flush timeout, but a power cut can still undo it.
-	if err := s.awaitAck(m.PhyOffset + message.PhyOffset(m.Size())); err == errFlushTimeout {
-		return "", wire.NewError(err.Code, "the recall is stored but not synced yet; repeat it")
-	} else if err != nil {
-		return "", err
+	err := s.awaitAck(end)
+	if err == errFlushTimeout {
+		return wire.NewError(err.Code, "the recall is stored but not synced yet; repeat it")
 	}
-	return h.UniqKey, nil
+	return err
 }

@@ -150,10 +150,10 @@ func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.
 	}
 
 	// Wait until the commit cannot be undone before reporting success. The producer may exit right
-	// afterwards. If a failover then lost the commit, no producer would answer the check that could
-	// repeat it.
+	// afterwards. If a power cut or a failover then lost the commit, no producer would answer the
+	// check that could repeat it.
 	if r.Resolution == pb.TransactionResolution_COMMIT {
-		if err := s.Produce.AwaitFinal(); err != nil {
+		if err := s.Produce.AwaitAppended(); err != nil {
 			return nil, err
 		}
 	}

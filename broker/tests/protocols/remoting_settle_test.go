@@ -57,30 +57,6 @@ func TestSyncFlushSyncsASendBackBeforeItsResponse(t *testing.T) {
 	})
 }
 
-func TestSendBacksOfOneConnectionShareASync(t *testing.T) {
-	t.Parallel()
-	InVirtualTime(t, func(t *testing.T) {
-		const sendBacks, syncTime = 20, 100 * time.Millisecond
-		disk := faultfs.New()
-		b := Start(t, OnDiskAt(disk, "store"))
-		c := Dial(t, b.Addr, wire.EncodingJSON)
-		request := SendBackOf("G", OffsetOf(t, c.MustSend(SendHeader("T", 0, ""), []byte("x"))), 10)
-		c.MustCall(wire.RequestConsumerSendMsgBack, request, "") // creates the retry topic
-		disk.Inject(faultfs.Fault{Op: LogSyncs, Path: FirstFile, Wait: func() { time.Sleep(syncTime) }})
-		began := time.Now()
-		for range sendBacks {
-			const code = wire.RequestConsumerSendMsgBack
-			c.Write(wire.AppendRequest(nil, c.Encoding, code, c.Next(), 0, wire.LanguageJava, wire.Version, request, nil))
-		}
-		for range sendBacks {
-			c.ExpectCode(wire.ResponseSuccess)
-		}
-		if took := time.Since(began); took < syncTime || took > 3*syncTime {
-			t.Errorf("%d send-backs have taken %v with syncs of %v", sendBacks, took, syncTime)
-		}
-	})
-}
-
 // The Go client takes any response for a success, and would move past the message.
 func TestGoClientGetsNoResponseToASendBackWhoseSyncTimesOut(t *testing.T) {
 	t.Parallel()

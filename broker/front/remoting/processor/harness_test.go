@@ -100,15 +100,19 @@ func (b *fixture) now() message.Millis { return message.Millis(b.clock.Load()) }
 
 // The fixture is also the Engine, the Producer and the Fetcher.
 
-func (b *fixture) Dispatched() message.PhyOffset                               { return b.deps.Store.Wrote() }
-func (b *fixture) WaitDispatched(message.PhyOffset, time.Time) error           { return nil }
-func (b *fixture) IndexLag() (int64, bool)                                     { return b.indexLag, b.indexRebuilding }
-func (b *fixture) AwaitFinal() *wire.Error                                     { return nil }
-func (b *fixture) Delay(account.ID) time.Duration                              { return 0 }
-func (b *fixture) Recall(_ account.ID, _, handle string) (string, *wire.Error) { return handle, nil }
-func (b *fixture) DeleteLightQueue(string) error                               { panic("the fixture has no light queues") }
-func (b *fixture) WakeQueue(_ string, id message.QueueID)                      { b.woken = append(b.woken, id) }
-func (b *fixture) MemoryWindow() int64                                         { return b.memoryWindow }
+func (b *fixture) Dispatched() message.PhyOffset                     { return b.deps.Store.Wrote() }
+func (b *fixture) WaitDispatched(message.PhyOffset, time.Time) error { return nil }
+func (b *fixture) IndexLag() (int64, bool)                           { return b.indexLag, b.indexRebuilding }
+func (b *fixture) AwaitAppended() *wire.Error                        { return nil }
+func (b *fixture) Delay(account.ID) time.Duration                    { return 0 }
+func (b *fixture) AwaitRecall(message.PhyOffset) *wire.Error         { return nil }
+func (b *fixture) DeleteLightQueue(string) error                     { panic("the fixture has no light queues") }
+func (b *fixture) WakeQueue(_ string, id message.QueueID)            { b.woken = append(b.woken, id) }
+func (b *fixture) MemoryWindow() int64                               { return b.memoryWindow }
+
+func (b *fixture) StoreRecall(_ account.ID, _, handle string) (string, message.PhyOffset, *wire.Error) {
+	return handle, 0, nil
+}
 
 func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Helper()

@@ -127,9 +127,10 @@ type Engine interface {
 type Producer interface {
 	Send(m *store.Message, wait bool) error
 	Await(end message.PhyOffset) error
-	AwaitFinal() *wire.Error
+	AwaitAppended() *wire.Error
 	Delay(user account.ID) time.Duration
-	Recall(by account.ID, topic, handle string) (uniqKey string, err *wire.Error)
+	StoreRecall(by account.ID, topic, handle string) (uniqKey string, end message.PhyOffset, err *wire.Error)
+	AwaitRecall(end message.PhyOffset) *wire.Error
 	DeleteLightQueue(name string) error
 }
 
@@ -217,7 +218,7 @@ type service struct {
 	settingsChanged atomic.Int64   // time of the last change of settings
 	assignments     *account.Slots // the assignments that wait for a name server
 	assigning       sync.Mutex     // lets one such assignment at a time build its response
-	sendBacks       *account.Slots // the send-backs that wait without a worker
+	syncWaiters     *account.Slots // see respondAfter
 	cold            coldThresholds
 }
 
@@ -225,7 +226,7 @@ type service struct {
 func Processors(d Deps) map[wire.RequestCode]Processor {
 	s := &service{Deps: d, cold: coldThresholds{byGroup: map[string]int64{}}}
 	s.assignments = account.NewSlots(account.Shares{Limit: assignmentsMax})
-	s.sendBacks = account.NewSlots(account.Shares{Limit: sendBacksWaitingMax})
+	s.syncWaiters = account.NewSlots(account.Shares{Limit: syncWaitersMax})
 	processors := s.functions()
 	for code, process := range processors {
 		row := code.Row()

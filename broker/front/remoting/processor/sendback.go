@@ -47,13 +47,14 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	// broker. But a client that ignores rejections would lose the message, so its send-back is
 	// accepted.
 	isReadOnly := int32(s.Config.Get().BrokerPermission)&topics.PermWrite == 0
+	misreading := r.Cmd.Misreading()
 	group := s.Groups.Peek(h.Group)
 	switch {
 	case group == nil:
 		return noSendBackGroup(h.Group)
 	case s.Topics.Retirement() == wire.Retired:
 		return topics.ErrRetired.Reply()
-	case isReadOnly && r.Cmd.Misreading() == wire.MisreadsNothing:
+	case isReadOnly && misreading == wire.MisreadsNothing:
 		return failure(wire.ResponseNoPermission, "the broker["+s.Config.Get().BrokerIP1+"] sending message is forbidden")
 	}
 	config := group.Config()
@@ -61,7 +62,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		return success(nil, nil)
 	}
 	if topic := s.Topics.Find(wire.RetryPrefix + h.Group); topic != nil && topic.Config().Perm&topics.PermWrite == 0 {
-		return forNow(r, failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden"))
+		return forNow(misreading, failure(wire.ResponseNoPermission, "the topic["+topic.Name()+"] sending message is forbidden"))
 	}
 
 	var v message.View
@@ -72,7 +73,7 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 	// Only now is anything created, so that a rejected request leaves no topic or group behind.
 	m, rejection := s.copyOfSentBack(r, &h, config, &v)
 	if rejection != nil {
-		return forNow(r, rejection.Reply())
+		return forNow(misreading, rejection.Reply())
 	}
 
 	// Check again that the group exists. A deletion removes the group before its topics, so
@@ -92,52 +93,25 @@ func (s *service) sendBack(r *Request, h wire.ConsumerSendMsgBackRequestHeader) 
 		// before the deletion.
 		return success(nil, nil)
 	} else if err != nil {
-		return forNow(r, wire.ReplyOf(sendBackFailed(err)))
+		return forNow(misreading, wire.ReplyOf(sendBackFailed(err)))
 	}
 	s.countSentBack(&v, h.Group, bytes.HasPrefix(m.Topic, []byte(wire.DLQPrefix)))
-	return s.awaitSentBack(r, m.PhyOffset+message.PhyOffset(m.Size()))
-}
 
-// sendBacksWaitingMax bounds the send-backs that wait for a sync or for replicas without a worker.
-const sendBacksWaitingMax = 1024
-
-// awaitSentBack responds when the log before end may be acknowledged. After the response the
-// consumer moves on, so a failover or a power cut that lost the retry would lose the message.
-// Apache RocketMQ never waits here.
-//
-// The jobs of a connection run one after another. If the worker waited, each send-back would need a
-// sync of its own, so the worker waits only when too many send-backs are waiting already.
-func (s *service) awaitSentBack(r *Request, end message.PhyOffset) wire.Reply {
-	cfg := s.Config.Get()
-	if isReplicated := cfg.WaitsForAllReplicas() || cfg.SlaveAcks() > 0; !isReplicated && !cfg.SyncFlushed() {
-		return success(nil, nil)
-	}
-	misreading := r.Cmd.Misreading()
-	await := func() wire.Reply {
+	// After the response the consumer moves on, so a failover or a power cut that lost the retry
+	// would lose the message. Apache RocketMQ never waits here.
+	end := m.PhyOffset + message.PhyOffset(m.Size())
+	return s.respondAfter(r, func() wire.Reply {
 		if err := s.Produce.Await(end); err != nil {
-			rejection := wire.ReplyOf(sendBackFailed(err))
-			rejection.Code = misreading.ForNow(rejection.Code)
-			return rejection
+			return forNow(misreading, wire.ReplyOf(sendBackFailed(err)))
 		}
 		return success(nil, nil)
-	}
-	owner := r.Access.Account()
-	if !s.sendBacks.Take(owner, 1) {
-		return await()
-	}
-	later := r.Later()
-	go func() {
-		defer s.sendBacks.Add(owner, -1)
-		defer s.recoverPending(later)
-		later(await())
-	}()
-	return Pending
+	})
 }
 
 // forNow returns a rejection of a send-back that may succeed later. A client that would take it for
 // a success gets a code for which the response is withheld; see wire.Misreading.
-func forNow(r *Request, rejection wire.Reply) wire.Reply {
-	rejection.Code = r.Cmd.Misreading().ForNow(rejection.Code)
+func forNow(misreading wire.Misreading, rejection wire.Reply) wire.Reply {
+	rejection.Code = misreading.ForNow(rejection.Code)
 	return rejection
 }
 
@@ -197,12 +171,12 @@ func noSendBackGroup(group string) wire.Reply {
 func (s *service) readSentBack(r *Request, h *wire.ConsumerSendMsgBackRequestHeader, v *message.View) *wire.Reply {
 	if _, err := s.readMessage(message.PhyOffset(h.Offset), v); err != nil {
 		if r.awaits(err) {
-			return new(forNow(r, r.unreadable(err)))
+			return new(forNow(r.Cmd.Misreading(), r.unreadable(err)))
 		}
 		remark := "look message by offset failed, " + strconv.FormatInt(h.Offset, 10)
 		if !errors.Is(err, store.ErrNoRecord) && !errors.Is(err, store.ErrOutOfRange) {
 			s.Logger.Error("reading a sent-back message failed", "position", h.Offset, "err", err)
-			return new(forNow(r, failure(wire.ResponseSystemError, remark+": "+err.Error())))
+			return new(forNow(r.Cmd.Misreading(), failure(wire.ResponseSystemError, remark+": "+err.Error())))
 		}
 		return new(failure(wire.ResponseSystemError, remark))
 	}

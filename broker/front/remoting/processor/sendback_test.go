@@ -14,9 +14,9 @@ import (
 	"peregrine/wire"
 )
 
-// Send implements Producer and records the message in sent.
 func (b *fixture) Await(message.PhyOffset) error { return nil }
 
+// Send implements Producer and records the message in sent.
 func (b *fixture) Send(m *store.Message, wait bool) error {
 	if b.sendErr != nil {
 		return b.sendErr

@@ -8,13 +8,21 @@ import (
 // recallMessage serves RECALL_MESSAGE (370).
 func (s *service) recallMessage(r *Request, h wire.RecallMessageRequestHeader) wire.Reply {
 	response := wire.RecallMessageResponseHeader{Region: s.Config.Get().RegionId}
-	id, err := s.Produce.Recall(r.Access.Account(), h.Topic, h.RecallHandle)
-	if err != nil {
+	reject := func(err *wire.Error) wire.Reply {
 		return wire.Reply{Code: err.Code, Remark: err.Remark, Cause: err.Cause, Header: response}
 	}
+	id, end, err := s.Produce.StoreRecall(r.Access.Account(), h.Topic, h.RecallHandle)
+	if err != nil {
+		return reject(err)
+	}
 	r.Delay = s.Produce.Delay(r.Access.Account())
-	response.MsgID = &id
-	return success(response, nil)
+	return s.respondAfter(r, func() wire.Reply {
+		if err := s.Produce.AwaitRecall(end); err != nil {
+			return reject(err)
+		}
+		response.MsgID = &id
+		return success(response, nil)
+	})
 }
 
 // timerCheckpoint serves GET_TIMER_CHECK_POINT (60).

@@ -19,16 +19,19 @@ func (s *service) endTransaction(r *Request, h wire.EndTransactionRequestHeader)
 	r.awaits(err)
 
 	// Wait until the commit cannot be undone before reporting success. The producer may exit right
-	// afterwards, and if a failover then lost the commit, no producer would answer the check that
-	// could repeat it. The wait is pointless if the client does not read the response, and the Go
-	// client reads none, although it does not mark its request as one-way.
+	// afterwards, and if a power cut or a failover then lost the commit, no producer would answer
+	// the check that could repeat it. The wait is pointless if the client does not read the
+	// response, and the Go client reads none, although it does not mark its request as one-way.
 	isCommitted := reply.Code == wire.ResponseSuccess && h.CommitOrRollback == message.SysFlagTransactionCommit
-	if isCommitted && !r.Cmd.IsOneway() && !r.Cmd.IsFromGoClient() {
-		if err := s.Produce.AwaitFinal(); err != nil {
+	if !isCommitted || r.Cmd.IsOneway() || r.Cmd.IsFromGoClient() {
+		return reply
+	}
+	return s.respondAfter(r, func() wire.Reply {
+		if err := s.Produce.AwaitAppended(); err != nil {
 			return err.Reply()
 		}
-	}
-	return reply
+		return reply
+	})
 }
 
 // resumeCheckHalfMessage serves RESUME_CHECK_HALF_MESSAGE (323;
