@@ -24,10 +24,11 @@ const (
 	slowRead         = 1500 * time.Microsecond
 	slowReadBytesMax = 512 << 10
 	// Beside reads, a sync should take targetFactor times its usual time, plus targetMargin.
-	// Without the margin, the noise of a fast disk would count. A catch-up also competes for the
-	// cores, which slows syncs by about a third before any queue forms at the volume. So with a
-	// factor of 1.2, a volume of 250 MB/s delivered only 185 MB/s; with 1.6 it delivers 235.
-	targetFactor = 1.6
+	// Without the margin, the noise of a fast disk would count. A send waits for the rest of one
+	// sync and then for its own, so its latency grows faster than this factor: by half at 1.25,
+	// and to twice its value at 1.6. A lower factor would slow a catch-up for nothing, because its
+	// use of the cores also slows syncs before any queue forms at the volume.
+	targetFactor = 1.25
 	targetMargin = 100 * time.Microsecond
 	// depthGain is the part of the depth that is lost after a sync of twice that time.
 	depthGain = 0.1
