@@ -36,7 +36,7 @@ var (
 	forcedOut = allow("forced deletion", "internals/retention.md",
 		"Above `diskSpaceCleanForciblyRatio`, files of any age are deleted.")
 	forcedPending = allow("pending message forced out", "internals/retention.md",
-		"| a *pending* message that the tier does not have | waits | takes it only if it has expired, or with")
+		"Otherwise it takes it only if it has expired, or with")
 	pastReserveTime = allow("reserve.time", "reference/tiering.md",
 		"older messages are no longer served")
 	clockWasAhead = allow("clock was ahead", "reference/tiering.md",

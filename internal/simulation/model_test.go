@@ -433,6 +433,7 @@ func (o *model) ended(how ending, c conditions) {
 		}
 	}
 
+	o.forgetUnsavedClaims()
 	for _, m := range o.messages {
 		for _, d := range m.deliveries {
 			d.crashed(o)
@@ -447,6 +448,7 @@ func (o *model) ended(how ending, c conditions) {
 // failedOver accounts for a new master, or a new run of the same. It has every acknowledged message
 // and change, but may lack the last progress of consumers. A planned handover passes offsets on.
 func (o *model) failedOver(planned bool) {
+	o.forgetUnsavedClaims()
 	for _, m := range o.messages {
 		if p := m.pending; p != nil && p.kind == transactions {
 			p.checks++ // one may have been on its way

@@ -22,7 +22,8 @@ const activeHours = 7 * 24
 type claim struct {
 	group  string
 	queue  int
-	since  time.Time // the first commit or pop was acknowledged
+	first  time.Time // the first commit or pop was acknowledged
+	since  time.Time // the same, or for a group that pulls, its last commit
 	active wall      // the lowest reading of the clock since the last commit or pop
 }
 
@@ -30,7 +31,7 @@ type claim struct {
 func (s *simulation) noteClaim(t *topic, group string, queue int) {
 	i := slices.IndexFunc(t.claims, func(c *claim) bool { return c.group == group && c.queue == queue })
 	if i < 0 {
-		t.claims = append(t.claims, &claim{group: group, queue: queue, since: time.Now(), active: s.clock()})
+		t.claims = append(t.claims, &claim{group: group, queue: queue, first: time.Now(), since: time.Now(), active: s.clock()})
 	} else if group == pullGroup {
 		// A pop that is not acknowledged moves no offset, so only a commit is sure to count.
 		t.claims[i].since = time.Now()
@@ -43,6 +44,14 @@ func (o *model) forgetClaims() {
 	for _, m := range o.messages {
 		m.topic.claims = nil
 		m.owedTo = nil
+	}
+}
+
+// forgetUnsavedClaims is for a crash or a failover. That can take a group's first offset in a
+// topic, and a group without an offset or a member is owed nothing.
+func (o *model) forgetUnsavedClaims() {
+	for _, m := range o.messages {
+		m.topic.claims = slices.DeleteFunc(m.topic.claims, func(c *claim) bool { return !o.saved.covers(c.first) })
 	}
 }
 
