@@ -8,10 +8,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/front/frontend"
 	"peregrine/broker/front/gateway"
 	"peregrine/broker/front/remoting"
 	"peregrine/broker/monitor"
+	"peregrine/broker/progress"
 	"peregrine/broker/replica/ha"
 	"peregrine/broker/tables/acl"
 	"peregrine/broker/tables/topics"
@@ -75,6 +77,7 @@ type Broker struct {
 
 	losses    *losses
 	monitor   *monitor.Monitor
+	progress  *progress.Tracker
 	scheduler *loop.Group
 	unwatch   func() // ends the calls of configure
 }
@@ -138,7 +141,7 @@ func New(o Options) (_ *Broker, err error) {
 	if err := b.openStorage(o.Objects); err != nil {
 		return nil, err
 	}
-	b.losses = newLosses(b.offsets, b.hasGroup, b.logger)
+	b.losses = newLosses(b.offsets, b.hasGroup, b.hasLostOnlyUnwanted, b.logger)
 	if err := b.openServices(); err != nil {
 		return nil, err
 	}
@@ -146,16 +149,10 @@ func New(o Options) (_ *Broker, err error) {
 	if err != nil {
 		return nil, err
 	}
+	b.progress = &progress.Tracker{Config: b.live, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
+		Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Lite: b.lite, Filters: filter.NewCache()}
 	b.monitor = b.newMonitor()
-	b.store.OnTrim(func(minPhy message.PhyOffset, trims []store.Trim) {
-		// The offsets on a full slave are outdated, and would count consumed messages as lost. The
-		// master counts what a reserve.time takes from the part of the log that it has passed.
-		if passed := b.store.PassedOnMaster(); passed == 0 || minPhy > passed {
-			b.losses.trimmed(minPhy, trims)
-		}
-	})
-	b.store.RetainUnconsumed(b.monitor.Unconsumed)
-	b.store.BeforeDeletion(b.redelivery.KeepDeadLetters)
+	b.connectRetention()
 	b.unwatch = b.live.Watch(b.configure)
 	return b, nil
 }

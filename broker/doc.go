@@ -157,7 +157,7 @@
 //     start and on a slave. Users: the tables, POP, delays, timers, idempotence.
 //   - fetch scan, store.Cursor: one queue scan, non-blocking or blocking. Users: pulls, cold
 //     readers; delay, transactions and admin use the cursor.
-//   - Store.RetainFrom, Store.RetainBacklogs, Store.RetainUnconsumed: a service says which records
+//   - Store.RetainFrom, Store.RetainBacklogs, Store.RetainUnread: a service says which records
 //     it still needs; retention and the tier keep them. Users: the state log, delays, timers,
 //     transactions, POP, lite topics, compaction, light queues; the monitor, for active groups.
 //   - Store.HoldDeletions, Store.RetainTombstones: no topic is deleted between a check for its

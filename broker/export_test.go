@@ -17,6 +17,7 @@ import (
 	"peregrine/broker/migrate/slavesync"
 	"peregrine/broker/pop"
 	"peregrine/broker/produce"
+	"peregrine/broker/progress"
 	"peregrine/broker/replica/ha"
 	"peregrine/broker/replica/upstream"
 	"peregrine/broker/state/snapshots"
@@ -49,6 +50,7 @@ var (
 
 // Parts are the fields of a Broker that tests use.
 type Parts struct {
+	Progress     *progress.Tracker
 	Clients      *clients.Registry
 	Compactor    *compaction.Service
 	Delays       *delay.Service
@@ -80,6 +82,7 @@ type Parts struct {
 
 func (b *Broker) Parts() Parts {
 	return Parts{
+		Progress:     b.progress,
 		Clients:      b.clients,
 		Compactor:    b.compactor,
 		Delays:       b.delays,

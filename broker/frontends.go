@@ -99,7 +99,7 @@ func (b *Broker) attach() {
 			Offsets: b.offsets, Locks: b.locks, Stats: b.stats, Delays: b.delays, Transactions: b.transactions,
 			Timers: b.timers, Pops: b.pops, Light: b.light, Cluster: directory.Client, Access: b.access, Replication: b.role,
 			State: b.state, Deletions: b.deletions, Snapshots: b.role.snapshots, Quotas: b.quotas, Writes: b.writes, Usage: b.usage,
-			Catalog: b.catalog, Redelivery: b.redelivery, Monitor: b.monitor, Fault: b.fault,
+			Catalog: b.catalog, Redelivery: b.redelivery, Monitor: b.monitor, Progress: b.progress, Fault: b.fault,
 			Pulled: b.pulled, Ledgers: b.ledgers, BusyTimes: b.busyTimes, Stalls: b.Stalls, Release: b.release,
 			Addr: b.gateway.Addr, GRPCAddr: b.gateway.GRPCAddr, Boot: b.bootTime, Lite: b.lite, Logger: b.logger, ConsoleView: b.console,
 		},

@@ -43,8 +43,10 @@ func (b *Broker) hasGroup(name string) bool { return b.groups.Find(name) != nil 
 type losses struct {
 	offsets *offsets.Table
 	exists  func(group string) bool
-	logger  *slog.Logger
-	now     func() time.Time
+	// skips reports whether the messages that have gone were unwanted.
+	skips  func(group, topic string) bool
+	logger *slog.Logger
+	now    func() time.Time
 
 	mu     sync.Mutex // guards the rest; leaf
 	groups map[string]*groupLoss
@@ -57,8 +59,8 @@ type groupLoss struct {
 	loggedAt time.Time // zero if never
 }
 
-func newLosses(table *offsets.Table, exists func(group string) bool, logger *slog.Logger) *losses {
-	return &losses{offsets: table, exists: exists, logger: logger, now: time.Now, groups: map[string]*groupLoss{}}
+func newLosses(table *offsets.Table, exists func(group string) bool, skips func(group, topic string) bool, logger *slog.Logger) *losses {
+	return &losses{offsets: table, exists: exists, skips: skips, logger: logger, now: time.Now, groups: map[string]*groupLoss{}}
 }
 
 // trimmed is called when messages have expired.
@@ -81,7 +83,7 @@ func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 		topic := t.Queue.Topic()
 		for _, group := range groupsOf[topic] {
 			offset, ok := l.offsets.Query([]byte(group), []byte(topic), t.Queue.ID())
-			if ok && offset < t.To {
+			if ok && offset < t.To && !l.skips(group, topic) {
 				lost[group] += uint64(t.To - max(offset, t.From))
 			}
 		}

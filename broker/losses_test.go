@@ -14,7 +14,7 @@ func TestLossLinesAreBounded(t *testing.T) {
 	var lines []string
 	now := time.Now()
 	exists := func(string) bool { return true }
-	l := newLosses(nil, exists, slog.New(slog.NewTextHandler(writerFunc(func(b []byte) { lines = append(lines, string(b)) }), nil)))
+	l := newLosses(nil, exists, nil, slog.New(slog.NewTextHandler(writerFunc(func(b []byte) { lines = append(lines, string(b)) }), nil)))
 	l.now = func() time.Time { return now }
 	l.count(map[string]uint64{"g": 5})
 	for range 50 {

@@ -1,10 +1,12 @@
 package broker_test
 
 import (
+	"archive/zip"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -276,19 +278,31 @@ func TestInvalidConsumerOffsetsArePreserved(t *testing.T) {
 	}
 }
 
-// storeWithCopiedPop returns the disk of a stopped broker, on which an unacknowledged message
-// exists only as a copy, because its log file has expired.
+// storeWithCopiedPop returns a disk with a store that release 0.7.0 has written. Group p has popped
+// the message "copied" of topic T, which exists only as a copy because its log file has expired.
 func storeWithCopiedPop(t *testing.T) *faultfs.FS {
+	archive, err := zip.OpenReader("testdata/popped-copy-0.7.0.zip")
+	testutil.Must(t, err)
+	defer archive.Close()
 	disk := faultfs.New()
-	b := Start(t, OnDisk(disk), WithGRPC(), With(pendingSettings...), With("fileReservedTime=0"))
-	b.Admin.Put("T", "k=x")
-	b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x")
-	b.Admin.FillLog(b)
-	b.Store.SetShortOfSpace(true)
-	b.Persist()
-	b.AwaitRetention(1)
-	b.Shutdown()
+	for _, f := range archive.File {
+		if f.FileInfo().IsDir() {
+			continue
+		}
+		content, err := fs.ReadFile(archive, f.Name)
+		testutil.Must(t, err)
+		testutil.Must(t, disk.MkdirAll(filepath.Dir("/data/"+f.Name), sysio.DirMode))
+		testutil.Must(t, sysio.ReplaceWith(disk, "/data/"+f.Name, sysio.FileMode, content))
+	}
 	return disk
+}
+
+func TestCopyOfAPoppedMessageFromRelease070IsDelivered(t *testing.T) {
+	t.Parallel()
+	// The clock of this machine may be before the end of the invisible time.
+	b := Start(t, OnDisk(SkewedMachine{FS: storeWithCopiedPop(t), Ahead: time.Until(time.Date(2027, 1, 11, 0, 0, 0, 0, time.UTC))}),
+		With(pendingSettings...))
+	b.Connect().ExpectPop(PopHeader("p", "T", 10_000), "copied'")
 }
 
 func TestLostPopStateIsALossIfItLedToCopies(t *testing.T) {
@@ -298,11 +312,8 @@ func TestLostPopStateIsALossIfItLedToCopies(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			disk := storeWithCopiedPop(t)
-			b := Start(t, OnDisk(disk), With(pendingSettings...))
-			testutil.Equal(t, "losses with the intact file", len(b.Store.Losses().List()), 0)
-			b.Shutdown()
-
 			overwrite(t, disk, path, content)
+			b := Start(t, OnDisk(disk), With(pendingSettings...))
 			for range 2 {
 				b.Restart(disk)
 				if losses := b.Store.Losses().List(); len(losses) != 1 || !strings.Contains(losses[0], "the POP state is lost") {

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
-
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
@@ -49,11 +47,26 @@ func expectLogKept(b *Broker) {
 	testutil.Equal(b.T, "losses", len(b.Store.Losses().List()), 0)
 }
 
-func expectLogFreed(b *Broker) {
+// expectMoved expects that the first log file goes, and that a few of its messages stay.
+func expectMoved(b *Broker) {
 	b.T.Helper()
 	testutil.Eventually(b.T, "the deletion of the first log file", func() bool {
 		runRetention(b)
 		return b.Store.MinPhy() > 0
+	})
+	runRetention(b)
+	if moved := b.Store.Retention().MovedBytes; moved == 0 || moved > 4000 {
+		b.T.Errorf("%d bytes are moved, want a few messages", moved)
+	}
+	testutil.Equal(b.T, "losses", strings.Join(b.Store.Losses().List(), "\n"), "")
+}
+
+// expectLogFreed expects that the first log file goes with all its messages.
+func expectLogFreed(b *Broker) {
+	b.T.Helper()
+	testutil.Eventually(b.T, "the deletion of the first log file and of all moved messages", func() bool {
+		runRetention(b)
+		return b.Store.MinPhy() > 0 && b.Store.Retention().MovedBytes == 0
 	})
 	testutil.Equal(b.T, "losses", strings.Join(b.Store.Losses().List(), "\n"), "")
 }
@@ -73,6 +86,14 @@ func lagBehind(b *Broker) {
 	b.Admin.FillLog(b)
 }
 
+// lagBehindEverything makes group g the owner of all messages in the first log file.
+func lagBehindEverything(b *Broker) {
+	b.T.Helper()
+	b.Admin.FillLog(b)
+	b.UpdateGroup(`{"groupName":"g"}`)
+	commitOffset(b.Admin, "g", "Filler", 0)
+}
+
 // owedCases each leave a message that a group is owed, and return the function that consumes it.
 var owedCases = map[string]func(b *Broker) (consume func()){
 	"pull": func(b *Broker) func() {
@@ -85,7 +106,37 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 	"member that has not committed yet": func(b *Broker) func() {
 		b.Admin.Put("T", "k=owed")
 		b.Connect().Join("g", "id", "T", "*", 1)
-		return func() { commitOffset(b.Admin, "g", "T", 1) }
+		return func() {
+			b.Admin.ExpectAll("T", "owed")
+			commitOffset(b.Admin, "g", "T", 1)
+		}
+	},
+	"invisible message": func(b *Broker) func() {
+		b.Admin.Put("T", "k=owed")
+		popped := b.Admin.ExpectPop(PopHeader("g", "T", 1000), "owed")
+		return func() {
+			b.Admin.MustCall(wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
+			b.Admin.MustCall(wire.RequestAckMessage, &b.Admin.ExpectPop(PopHeader("g", "T", 3000), "owed'")[0].Ack, "")
+		}
+	},
+	"message that is sent back": func(b *Broker) func() {
+		lagBehind(b)
+		at := int64(b.Admin.First("T", 0).PhyOffset)
+		return func() {
+			b.Admin.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("g", at, -1), "")
+			commitOffset(b.Admin, "g", "T", 1)
+			testutil.Equal(b.T, "the dead letter", b.Admin.Drain("%DLQ%g", 0, 0, 1)[0], "owed")
+		}
+	},
+	"retry that has no offset yet": func(b *Broker) func() {
+		b.Admin.CreateTopic("T", 1)
+		b.UpdateGroup(`{"groupName":"g"}`)
+		commitOffset(b.Admin, "g", "T", 0)
+		b.Admin.MustSend(SendHeader("%RETRY%g", 0, ""), []byte("owed"))
+		return func() {
+			b.Admin.ExpectAll("%RETRY%g", "owed")
+			commitOffset(b.Admin, "g", "%RETRY%g", 1)
+		}
 	},
 	"pop": func(b *Broker) func() {
 		b.Admin.Put("T", "k=first")
@@ -134,12 +185,16 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 		b.Settle()
 		b.Admin.Pull(h)
 		b.Admin.Put("T", "k=owed")
-		return func() { b.Admin.Pull(h) }
+		h.QueueOffset = 1
+		return func() { testutil.Equal(b.T, "the message", string(Records(b.T, b.Admin.Pull(h).Body)[0].Body), "owed") }
 	},
 	"light queue": func(b *Broker) func() {
 		b.Admin.SendLight("owed", "%LMQ%a")
 		commitOffset(b.Admin, "%LMQ%g", "%LMQ%a", 0)
-		return func() { commitOffset(b.Admin, "%LMQ%g", "%LMQ%a", 1) }
+		return func() {
+			b.ExpectLight(b.T.(*testing.T), b.Admin, "%LMQ%a", 0, "code 0 next 1 owed")
+			commitOffset(b.Admin, "%LMQ%g", "%LMQ%a", 1)
+		}
 	},
 	"delayed message": func(b *Broker) func() {
 		b.Admin.MustSend(SendHeader("T", 0, "DELAY\x011\x02"), []byte("owed"))
@@ -171,7 +226,7 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 	},
 }
 
-func TestFullDiskKeepsWhatAGroupIsOwed(t *testing.T) {
+func TestOwedMessageIsMovedAndThenFreed(t *testing.T) {
 	t.Parallel()
 	for name, leave := range owedCases {
 		t.Run(name, func(t *testing.T) {
@@ -181,7 +236,7 @@ func TestFullDiskKeepsWhatAGroupIsOwed(t *testing.T) {
 			consume := leave(b)
 			b.Admin.FillLog(b)
 			fillDisk(disk, 87)
-			expectLogKept(b)
+			expectMoved(b)
 			consume()
 			expectLogFreed(b)
 		})
@@ -202,19 +257,6 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 		"deleted group that keeps its offsets": func(b *Broker) {
 			lagBehind(b)
 			b.Admin.MustCall(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "g"}, "")
-		},
-		"invisible message, which is copied": func(b *Broker) {
-			h := PopHeader("g", "T", 1000)
-			h.InvisibleTime = 3_600_000
-			b.Admin.ExpectPop(h, "unread")
-		},
-		"invisible message of a gRPC simple consumer": func(b *Broker) {
-			settings := Subscribing("g", "T", "*")
-			settings.ClientType = pb.ClientType_SIMPLE_CONSUMER.Enum()
-			b.DialGRPC("c").Settings(settings)
-			h := PopHeader("g", "T", 1000)
-			h.InvisibleTime = 3_600_000
-			b.Admin.ExpectPop(h, "unread")
 		},
 		"member that keeps its offsets elsewhere": func(b *Broker) {
 			b.Connect().Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
@@ -237,39 +279,49 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 }
 
 // A pull consumer commits no offset for the messages that its filter skips.
-func TestPullConsumerOfARareTagHoldsOnlyWhatItSelects(t *testing.T) {
+func TestMessageThatAFilterSkipsIsNotOwed(t *testing.T) {
 	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk, With("peregrine.diagnosisWindowMs=100"))
-	pullFrom := func(offset int64) {
-		b.Settle()
-		b.Admin.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
-			`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING",`+
-			`"subscriptionDataSet":[{"topic":"T","subString":"rare","tagsSet":["rare"]}]}]}`))
-		h := PullHeader("T", 0, offset, "rare")
-		h.ConsumerGroup = []byte("g")
-		b.Connect().Pull(h)
-		b.Admin = b.Connect() // the member's connection gets notifications
-	}
-	b.Admin.Put("T", "k=rare k=common k=common")
-	b.UpdateGroup(`{"groupName":"g"}`)
-	commitOffset(b.Admin, "g", "T", 0)
-	pullFrom(0)
-	b.Admin.FillLog(b)
-	fillDisk(disk, 87)
-	expectLogKept(b)
+	for name, subscription := range map[string]string{
+		"tag":   `"subString":"rare","tagsSet":["rare"]`,
+		"SQL92": `"subString":"TAGS = 'rare'","expressionType":"SQL92"`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			settings := With(append(slices.Clone(pendingSettings), "enablePropertyFilter=true")...)
+			master, slave := Start(t, AsGRPCReplica(), settings).Pair()
+			master.UpdateGroup(`{"groupName":"g"}`)
+			master.Admin.CreateTopic("Filler", 1)
+			commitOffset(master.Admin, "g", "Filler", 0)
+			master.Admin.MustSend(SendHeader("Filler", 0, ""), make([]byte, 50_000))
+			master.Admin.MustSend(SendHeader("Filler", 0, "TAGS\x01rare\x02"), []byte("rare"))
+			member := master.Connect()
+			member.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
+				`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING",`+
+				`"subscriptionDataSet":[{"topic":"Filler",`+subscription+`}]}]}`))
+			master.Parts().Progress.SaveFilters()
+			testutil.Eventually(t, "the slave's copy of the filter", func() bool {
+				return slave.Parts().Offsets.Filter("g", "Filler") != ""
+			})
+			master.Admin.FillLog(master)
+			testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })
 
-	fillDisk(disk, 0)
-	commitOffset(b.Admin, "g", "T", 1)
-	b.Restart(disk)
-	b.Admin = b.Connect()
-	b.Admin.Put("T", "k=common")
-	pullFrom(3)
-	fillDisk(disk, 87)
-	expectLogFreed(b)
+			// The slave has never seen the member, and after its restart it has the filter from a
+			// file.
+			for _, b := range []*Broker{master, slave} {
+				if b == slave {
+					slave.Restart(slave.Disk)
+				}
+				fillDisk(b.Disk.(*faultfs.FS), 87)
+				expectMoved(b)
+				testutil.Equal(t, "the first offset", b.Store.Queue("Filler", 0).First(), 1)
+				testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
+			}
+			testutil.Equal(t, "the first message", string(master.Connect().At("Filler", 0, 1).Body), "rare")
+		})
+	}
 }
 
-func TestFileThatIsFullOfPoppedMessagesIsNotCopied(t *testing.T) {
+func TestLogThatIsFullOfPoppedMessagesIsNotMoved(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	b := startSmall(t, disk)
@@ -289,7 +341,7 @@ func TestFullDiskRejectsSendsAndNamesTheGroup(t *testing.T) {
 	for remedy, apply := range map[string]func(b *Broker){
 		"seek": func(b *Broker) {
 			b.Admin.MustCall(wire.RequestInvokeBrokerToResetOffset,
-				&wire.ResetOffsetRequestHeader{Topic: "T", Group: "g", Timestamp: -1, IsForce: true}, "")
+				&wire.ResetOffsetRequestHeader{Topic: "Filler", Group: "g", Timestamp: -1, IsForce: true}, "")
 		},
 		"delete": func(b *Broker) {
 			b.Admin.MustCall(wire.RequestDeleteSubscriptionGroup,
@@ -300,8 +352,9 @@ func TestFullDiskRejectsSendsAndNamesTheGroup(t *testing.T) {
 			t.Parallel()
 			disk := faultfs.New()
 			b := startSmall(t, disk)
-			lagBehind(b)
+			lagBehindEverything(b)
 			fillDisk(disk, 97)
+			testutil.Eventually(t, "the full disk", func() bool { return b.Store.AppendError() != nil })
 			var response *wire.Command
 			testutil.Eventually(t, "a rejection with the group", func() bool {
 				response = b.Admin.Send(SendHeader("Filler", 0, ""), []byte("x"))
@@ -311,7 +364,8 @@ func TestFullDiskRejectsSendsAndNamesTheGroup(t *testing.T) {
 			expectLogKept(b)
 
 			info := runtimeInfo(t, b)
-			want := regexp.MustCompile(`^group g holds [23]\d\d KiB of the log, beginning with a message of topic T; the disk is full`)
+			want := regexp.MustCompile(`^group g holds [23]\d\d KiB of messages, beginning with a message of topic Filler; ` +
+				`the disk is full`)
 			if !want.MatchString(info["peregrineHold"]) {
 				t.Errorf("health gets %q, want it to begin with %q", info["peregrineHold"], want)
 			}
@@ -338,6 +392,7 @@ func TestFullDiskDrainsByItself(t *testing.T) {
 	b.UpdateGroup(`{"groupName":"g"}`)
 	commitOffset(c, "g", "T", 0)
 	half := Transactional{Client: c}.Begin("Tx", 0, "half", "")
+	commitOffset(c, "g", "Tx", 0)
 	fillDisk(disk, 93)
 	testutil.Eventually(t, "a rejection", func() bool { return b.Store.AppendError() != nil })
 
@@ -361,31 +416,46 @@ func TestGroupCanBeDeletedWhenEvenRetriesAreRejected(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	b := startSmall(t, disk)
-	lagBehind(b)
+	lagBehindEverything(b)
 	fillDisk(disk, 99)
 	testutil.Eventually(t, "a rejection", func() bool { return b.Store.AppendError() != nil })
-	sendBack := SendBackOf("g", int64(b.Admin.First("T", 0).PhyOffset), 1)
+	sendBack := SendBackOf("g", int64(b.Admin.First("Filler", 0).PhyOffset), 1)
 	ExpectRemark(t, b.Admin.Call(wire.RequestConsumerSendMsgBack, sendBack, nil), wire.ResponseSystemError, "disk full")
 	b.Admin.MustCall(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "g", CleanOffset: true}, "")
 	expectLogFreed(b)
 }
 
-func TestExpiredMessagesStayWhileThereIsRoom(t *testing.T) {
+func TestExpiredMessagesGoOnlyWhenTheirSpaceIsNeeded(t *testing.T) {
 	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk, With("fileReservedTime=48"))
-	lagBehind(b)
-	b.Restart(SkewedMachine{FS: disk, Ahead: 58 * time.Hour})
-	b.Admin = b.Connect()
-	fillDisk(disk, 70)
-	expectLogKept(b)
-	b.Admin.ExpectAll("T", "owed")
-	testutil.Equal(t, "urgency", runtimeInfo(t, b)["peregrineHoldIsUrgent"], "false")
+	for _, c := range []struct {
+		name, setting  string
+		leave          func(*Broker)
+		keptAt, lostAt int64
+		lost           string
+	}{
+		{"moved", "fileReservedTime=48", lagBehind, 80, 87, "1"},
+		{"in the log", "fileReservedTime=48", lagBehindEverything, 80, 87, "5"},
+		{"moved, with a ratio", "diskMaxUsedSpaceRatio=75", lagBehind, 70, 80, "1"},
+		{"in the log, with a ratio", "diskMaxUsedSpaceRatio=75", lagBehindEverything, 70, 80, "5"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			disk := faultfs.New()
+			b := startSmall(t, disk, With(c.setting))
+			c.leave(b)
+			b.Restart(SkewedMachine{FS: disk, Ahead: 4 * day})
+			b.Admin = b.Connect()
+			fillDisk(disk, c.keptAt)
+			runRetention(b)
+			testutil.Equal(t, "losses", runtimeInfo(t, b)["peregrineLosses"], "")
+			testutil.Equal(t, "urgency", runtimeInfo(t, b)["peregrineHoldIsUrgent"], "false")
 
-	fillDisk(disk, 80)
-	b.AwaitRetention(1)
-	if got, want := runtimeInfo(t, b)["peregrineLosses"], "[groups=g messages=1 "; !strings.Contains(got, want) {
-		t.Errorf("health gets %q, want it to contain %q", got, want)
+			fillDisk(disk, c.lostAt)
+			runRetention(b)
+			testutil.Contains(t, "the losses", runtimeInfo(t, b)["peregrineLosses"], "[groups=g messages="+c.lost+" ")
+			testutil.Equal(t, "moved bytes", b.Store.Retention().MovedBytes, 0)
+			testutil.Equal(t, "start of the log", b.Store.MinPhy(), message.PhyOffset(b.Store.SegmentBytes()))
+		})
 	}
 }
 
@@ -396,13 +466,13 @@ func TestCleanFileForciblyEnableKeepsItsMeaning(t *testing.T) {
 		ahead   time.Duration
 		percent int64
 		isOwed  bool
-		isFreed bool
+		expect  func(*Broker)
 	}{
-		{"true", 0, 87, true, true},
-		{"TRUE", 4 * day, 10, true, true},
-		{"false", 0, 87, false, false},
-		{"false", 4 * day, 10, true, false},
-		{"false", 4 * day, 10, false, true},
+		{"true", 0, 87, true, expectLogFreed},
+		{"TRUE", 4 * day, 10, true, expectLogFreed},
+		{"false", 0, 87, false, expectLogKept},
+		{"false", 4 * day, 10, true, expectMoved},
+		{"false", 4 * day, 10, false, expectLogFreed},
 	} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			t.Parallel()
@@ -414,11 +484,7 @@ func TestCleanFileForciblyEnableKeepsItsMeaning(t *testing.T) {
 			}
 			b.Restart(SkewedMachine{FS: disk, Ahead: c.ahead})
 			fillDisk(disk, c.percent)
-			if c.isFreed {
-				expectLogFreed(b)
-			} else {
-				expectLogKept(b)
-			}
+			c.expect(b)
 		})
 	}
 }
@@ -434,7 +500,7 @@ func TestRestartsDoNotChangeTheSevenDaysOfAGroup(t *testing.T) {
 			b.Admin.FillLog(b)
 			for _, ahead := range []time.Duration{4 * day, 7*day - time.Hour} {
 				b.Restart(SkewedMachine{FS: disk, Ahead: ahead})
-				expectLogKept(b)
+				expectMoved(b)
 				disk = disk.Kill()
 			}
 			b.Restart(SkewedMachine{FS: disk, Ahead: 7*day + time.Hour})
@@ -452,7 +518,7 @@ func TestMemberRenewsTheSevenDaysOfItsGroup(t *testing.T) {
 	b.Restart(SkewedMachine{FS: disk, Ahead: 6 * day})
 	b.Parts().Offsets.ReviewActivity(func(group, _ string) bool { return group == "g" })
 	b.Restart(SkewedMachine{FS: disk, Ahead: 12 * day})
-	expectLogKept(b)
+	expectMoved(b)
 }
 
 // The tier expires no message at or after these offsets.
@@ -477,7 +543,7 @@ func TestGroupIsActiveForFileReservedTimeIfThatIsLonger(t *testing.T) {
 	lagBehind(b)
 	b.Restart(SkewedMachine{FS: disk, Ahead: 29 * day})
 	fillDisk(disk, 87)
-	expectLogKept(b)
+	expectMoved(b)
 }
 
 func TestGroupOfATakeoverIsActiveFromThatStart(t *testing.T) {
@@ -492,7 +558,7 @@ func TestGroupOfATakeoverIsActiveFromThatStart(t *testing.T) {
 	}
 	for _, ahead := range []time.Duration{30 * day, 36 * day} {
 		b.Restart(SkewedMachine{FS: disk, Ahead: ahead})
-		expectLogKept(b)
+		expectMoved(b)
 	}
 	b.Restart(SkewedMachine{FS: disk, Ahead: 38 * day})
 	expectLogFreed(b)
@@ -504,10 +570,10 @@ func TestSlaveKeepsWhatAGroupIsOwed(t *testing.T) {
 	lagBehind(master)
 	fillDisk(slave.Disk.(*faultfs.FS), 87)
 	testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })
-	expectLogKept(slave)
+	expectMoved(slave)
 
 	master.HandOver(1, slave, 2)
-	expectLogKept(slave)
+	expectMoved(slave)
 	slave.Admin.ExpectAll("T", "owed")
 	commitOffset(slave.Admin, "g", "T", 1)
 	expectLogFreed(slave)
@@ -517,7 +583,7 @@ func TestSlaveKeepsWhatAGroupIsOwed(t *testing.T) {
 func TestFullSlaveLearnsFromItsMasterThatNothingIsOwed(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsGRPCReplica(), With(pendingSettings...), With("allAckInSyncStateSet=false")).Pair()
-	lagBehind(master)
+	lagBehindEverything(master)
 	testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })
 	fillDisk(slave.Disk.(*faultfs.FS), 99)
 	for master.Store.Wrote() <= slave.Store.CommitLog().AllocatedEnd() {
@@ -529,13 +595,13 @@ func TestFullSlaveLearnsFromItsMasterThatNothingIsOwed(t *testing.T) {
 	})
 	expectLogKept(slave)
 
-	commitOffset(master.Admin, "g", "T", 1)
+	commitOffset(master.Admin, "g", "Filler", int64(master.Store.Queue("Filler", 0).Max()))
 	runRetention(master)
 	testutil.EventuallyWithin(t, WaitMax, "the slave's deletion", func() bool {
 		master.Store.DeleteExpiredLog()
 		return slave.Store.MinPhy() > 0
 	})
-	testutil.Equal(t, "the slave's copy of the offset", slave.Parts().Offsets.Of("g", "T")[0], 0)
+	testutil.Equal(t, "the slave's copy of the offset", slave.Parts().Offsets.Of("g", "Filler")[0], 0)
 	testutil.Equal(t, "losses", len(slave.Store.Losses().List()), 0)
 	runRetention(slave)
 	testutil.Equal(t, "the messages that count as lost", slave.Stats().Lost, 0)
@@ -573,9 +639,9 @@ func TestUnhandledDeadLettersAreKeptForThirtyDays(t *testing.T) {
 	b.Parts().Offsets.Set(wire.RedriveGroup, "%DLQ%g", 0, 1)
 	b.Parts().Offsets.Set("reader", "%DLQ%g", 0, 2)
 
-	for round, ahead := range []time.Duration{4 * day, 29 * day} {
+	for _, ahead := range []time.Duration{4 * day, 29 * day} {
 		expireAll(b, disk, ahead)
-		first := int64(4 + 2*round)
+		const first = 2
 		testutil.Equal(t, "pending letters", b.Monitor().PendingDeadLetters("g"), 2)
 		testutil.Equal(t, "letters", strings.Join(b.Admin.Drain("%DLQ%g", 0, first, 2), " "), "first second")
 		letter := b.Admin.At("%DLQ%g", 0, first)
@@ -590,26 +656,18 @@ func TestUnhandledDeadLettersAreKeptForThirtyDays(t *testing.T) {
 	testutil.Equal(t, "losses", runtimeInfo(t, b)["peregrineLosses"], "")
 }
 
-// The store stays open for a moment after the broker has stopped, when nothing is dispatched.
-func TestNoDeadLetterIsCopiedAfterStopDeletions(t *testing.T) {
+// The store stays open for a moment after the services have stopped.
+func TestNothingIsDeletedAfterStopDeletions(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	b := startSmall(t, disk)
-	b.Admin.Put("T", "k=a")
-	b.UpdateGroup(`{"groupName":"g"}`)
-	b.Settle()
-	killMessages(b, 1)
-	commitOffset(b.Admin, "g", "T", 1)
-	b.Admin.FillLog(b)
-	expectLogKept(b)
-
+	lagBehind(b)
 	b.Store.StopDeletions()
 	fillDisk(disk, 87)
 	expectLogKept(b)
-	testutil.Equal(t, "the letters", b.Store.Queue("%DLQ%g", 0).Next(), 1)
 }
 
-func TestFloodOfDeadLettersHoldsNoFileAndSparesOtherGroups(t *testing.T) {
+func TestManyDeadLettersAreKeptWhileThereIsRoom(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
 	b := startSmall(t, disk)
@@ -617,13 +675,13 @@ func TestFloodOfDeadLettersHoldsNoFileAndSparesOtherGroups(t *testing.T) {
 	for range 10 {
 		killMessages(b, 1)
 	}
-	b.Admin.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("other", int64(b.Admin.First("T", 0).PhyOffset), -1), "")
 	expireAll(b, disk, 4*day)
+	testutil.Equal(t, "pending letters", b.Monitor().PendingDeadLetters("g"), 10)
 
-	// An eighth of a file has room for three letters.
-	testutil.Equal(t, "letters of the other group", b.Monitor().PendingDeadLetters("other"), 1)
-	testutil.Equal(t, "letters of the flood", b.Monitor().PendingDeadLetters("g"), 2)
-	testutil.Equal(t, "deleted letters", b.Stats().Redelivery.LettersEnded, 8)
+	fillDisk(disk, 87)
+	runRetention(b)
+	testutil.Equal(t, "deleted letters", b.Stats().Redelivery.LettersEnded, 10)
+	testutil.Contains(t, "the losses", runtimeInfo(t, b)["peregrineLosses"], "expired dead letters were deleted", "messages=10")
 }
 
 // The producer writes ten times the disk within the delay that retention has after a start.

@@ -58,46 +58,6 @@ func forceDeletion(b *Broker, disk *faultfs.FS, end message.PhyOffset) {
 	disk.SetCapacity(0, 0)
 }
 
-func TestAgeTakesNoPendingMessage(t *testing.T) {
-	t.Parallel()
-	for name, send := range map[string]func(c *Client) (finish func()){
-		"delayed": func(c *Client) func() {
-			c.MustSend(SendHeader("T", 0, "DELAY\x011\x02"), []byte("x"))
-			return nil
-		},
-		"half": func(c *Client) func() {
-			half := Transactional{Client: c}.Begin("T", 0, "x", "")
-			return func() { commitHalf(Transactional{Client: c}, half) }
-		},
-		"popped": func(c *Client) func() {
-			c.Put("T", "k=x")
-			popped := c.ExpectPop(PopHeader("p", "T", 3_600_000), "x")
-			return func() { c.ExpectReply(0, wire.RequestAckMessage, &popped[0].Ack, "") }
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			b := Start(t, With(pendingSettings...), With("fileReservedTime=0"))
-			c := Dial(t, b.Addr, wire.EncodingJSON)
-			finish := send(c)
-			c.FillLog(b)
-			c.FillLog(b)
-			b.Persist()
-			for range 3 {
-				b.AwaitRetention(0)
-			}
-			if b.Store.MinPhy() != 0 {
-				t.Fatal("the file has expired")
-			}
-			if finish != nil {
-				finish()
-				b.Persist()
-				b.AwaitRetention(1)
-			}
-		})
-	}
-}
-
 func TestForcedLossOfPendingMessagesIsCounted(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
@@ -421,47 +381,17 @@ func TestASlaveKnowsTheCopyOfAPoppedMessage(t *testing.T) {
 // The oldest file of the slave looks a month older than the same file of the master.
 func TestASlaveKeepsPoppedMessagesForAFailover(t *testing.T) {
 	t.Parallel()
-	for _, next := range []string{"failover", "copy", "ack"} {
-		t.Run(next, func(t *testing.T) {
-			t.Parallel()
-			a, b := Start(t, AsGRPCReplica(), With(pendingSettings...), With("fileReservedTime=0")).Pair()
-			a.Admin.Put("T", "k=x")
-			popped := a.Admin.ExpectPop(PopHeader("p", "T", 600_000), "x")
-			a.Admin.FillLog(a)
-			a.Admin.FillLog(a)
-			testutil.Eventually(t, "the slave's log", func() bool { return b.Store.Flushed() >= a.Store.Wrote() })
-			b.Persist()
-			backdate(t, b.Disk.(*faultfs.FS), b.Store.CommitLog().Segments()[0].Path, 30*24*time.Hour)
-			testutil.Eventually(t, "the slave's decision about the file", func() bool {
-				b.Persist()
-				b.AwaitRetention(0)
-				return b.Store.MinPhy() > 0 || b.Log.Count("kept for its pending messages") > 0
-			})
-			testutil.Equal(t, "start of the slave's log", b.Store.MinPhy(), 0)
+	a, b := Start(t, AsGRPCReplica(), With(pendingSettings...)).Pair()
+	a.Admin.Put("T", "k=x")
+	popped := a.Admin.ExpectPop(PopHeader("p", "T", 600_000), "x")
+	a.Admin.FillLog(a)
+	testutil.Eventually(t, "the slave's log", func() bool { return b.Store.Flushed() >= a.Store.Wrote() })
+	backdate(t, b.Disk.(*faultfs.FS), b.Store.CommitLog().Segments()[0].Path, 30*24*time.Hour)
+	expectMoved(b)
 
-			switch next {
-			case "failover":
-				a.HandOver(1, b, 2)
-			case "copy":
-				a.Store.SetShortOfSpace(true)
-				a.Persist()
-				a.AwaitRetention(1)
-			case "ack":
-				a.Admin.ExpectReply(0, wire.RequestAckMessage, &popped[0].Ack, "")
-			}
-			b.AwaitRetention(1)
-			testutil.Equal(t, "lost popped messages", b.Store.Retention().LostPopped, 0)
-			testutil.Equal(t, "warnings of a loss", b.Log.Count("without an acknowledgement"), 0)
-			testutil.Equal(t, "losses", runtimeInfo(t, b)["peregrineLosses"], "")
-			if next == "copy" {
-				a.HandOver(1, b, 2)
-			}
-			if next != "ack" {
-				b.Admin.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
-				b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x'")
-			}
-		})
-	}
+	a.HandOver(1, b, 2)
+	b.Admin.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, ChangeHeader(popped[0].Ack, 0), "")
+	b.Admin.ExpectPop(PopHeader("p", "T", 60_000), "x'")
 }
 
 func TestPoppedMessageThatASlaveHadToDeleteIsALossOnceItIsElected(t *testing.T) {

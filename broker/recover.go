@@ -40,6 +40,9 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := errors.Join(b.tier.Recover(), b.tierOff.Recover()); err != nil {
 		return fmt.Errorf("recovering the local list of the messages in tiered storage: %w", err)
 	}
+	if err := b.continueMovedQueues(); err != nil {
+		return fmt.Errorf("setting the offsets of the queues that have moved messages: %w", err)
+	}
 	b.noteIfAhead("delayed messages", b.delays.Recover())
 	if err := b.delays.RestoreFrom(b.state); err != nil {
 		return fmt.Errorf("reading the progress of the delay levels from the log: %w", err)
@@ -167,4 +170,15 @@ func (b *Broker) warnAboutLostFiles() {
 			b.logger.Warn("state file is missing or corrupt", "file", b.statePath(file.name), "consequence", file.consequence)
 		}
 	}
+}
+
+// continueMovedQueues matters if the files of the queues were lost. A queue that has only moved
+// messages would then begin again at offset 0.
+func (b *Broker) continueMovedQueues() error {
+	if ends := b.store.MovedLightQueues(); len(ends) > 0 {
+		if err := b.light.Continue(ends); err != nil {
+			return err
+		}
+	}
+	return b.store.ContinueMovedQueues()
 }

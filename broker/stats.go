@@ -200,8 +200,9 @@ func (b *Broker) Monitor() *monitor.Monitor { return b.monitor }
 
 func (b *Broker) newMonitor() *monitor.Monitor {
 	return monitor.New(monitor.Options{Config: b.live, FS: b.fs, Store: b.store, Topics: b.topics, Groups: b.groups,
-		Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Lite: b.lite, Timers: b.timers, Stats: b.stats,
-		Delays: b.delays, Locks: b.locks, Quotas: b.quotas, Ledgers: b.ledgers, IsMaster: b.role.IsMaster, Route: b.routeOf})
+		Clients: b.clients, Offsets: b.offsets, Progress: b.progress, Pulled: b.pulled, Pops: b.pops, Lite: b.lite,
+		Timers: b.timers, Stats: b.stats, Delays: b.delays, Locks: b.locks, Quotas: b.quotas, Ledgers: b.ledgers,
+		IsMaster: b.role.IsMaster, Route: b.routeOf})
 }
 
 func (b *Broker) routeOf(topic string) ([]wire.QueueData, error) {

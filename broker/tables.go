@@ -176,7 +176,8 @@ func (b *Broker) reviewActivity() {
 			b.offsets.LeaveUndecided(g.Owner(), g, parent, 0)
 		}
 	}
-	b.offsets.ReviewActivity(b.monitor.HasMember)
+	b.offsets.ReviewActivity(b.progress.HasMember)
+	b.progress.SaveFilters()
 }
 
 // absentGroupsDivisor gives the part of the ledger of state above which statistics and pull

@@ -50,8 +50,8 @@ func TestDataOfANewerReleaseIsRefusedUntouched(t *testing.T) {
 	controller := fmt.Sprint(" bindAddress=127.0.0.1 enableControllerInNamesrv=true controllerDLegerGroup=g controllerDLegerSelfId=n0",
 		" controllerDLegerPeers=n0-127.0.0.1:", testutil.FreePort(t))
 	for _, c := range []struct{ file, content, settings, want string }{
-		{"peregrine.format", "2\n", "", "has format version 2, but this release reads up to version 1: a newer release"},
-		{"peregrine.format", "\ufeff2\r\n", "", "has format version 2"},
+		{"peregrine.format", "3\n", "", "has format version 3, but this release reads up to version 2: a newer release"},
+		{"peregrine.format", "\ufeff3\r\n", "", "has format version 3"},
 		{"peregrine.format", "", "", "instead of a format version"},
 		{"peregrine.state", string(state), "", "peregrine.state: the file has format version 3, but this release reads up to version 2"},
 		{"config/popState.bin", string(binary.BigEndian.AppendUint32([]byte{3}, crc32.ChecksumIEEE([]byte{3}))), "",

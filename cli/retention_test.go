@@ -74,7 +74,7 @@ func TestOperatorHearsWhoHoldsTheLog(t *testing.T) {
 	s.expect("produce orders --count 4 "+strings.Repeat("x", 30_000), exit.OK, "")
 	s.expect("consume orders --count 1", exit.OK, "")
 
-	hold := regexp.MustCompile(`group billing holds 1[12]\d KiB of the log, beginning with a message of topic orders; ` +
+	hold := regexp.MustCompile(`group billing holds 1[12]\d KiB of messages, beginning with a message of topic orders; ` +
 		"its oldest messages have expired")
 	healthNames := func() bool {
 		_, output := s.run("health --max-disk 100")

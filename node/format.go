@@ -25,7 +25,7 @@ func CheckFormat(fsys sysio.FS, cfg *config.Config) error {
 // recordFormat only warns of a failure. A store without a version has version 1, and a broker must
 // be able to start on a full disk.
 func (n *Node) recordFormat() {
-	if err := dataformat.Record(n.machine.FS, n.cfg.StorePathRootDir, dataformat.Store); err != nil {
+	if err := dataformat.Raise(n.machine.FS, n.cfg.StorePathRootDir, dataformat.First); err != nil {
 		n.logger.Warn("writing the format version of the store failed; the next start tries again", "err", err)
 	}
 }

@@ -418,7 +418,7 @@ func (c *scrape) writeHolds() {
 			add(h, "", "group", h.Group, "kind", h.Kind.String())
 		}
 	})
-	write(c, holds, "peregrine_retention_held_bytes", "bytes of the log that are kept for a group's backlog or for pending messages",
+	write(c, holds, "peregrine_retention_held_bytes", "estimated bytes of the messages that are kept for a group, or of one kind",
 		func(h store.Hold) int64 { return h.Bytes })
 	write(c, holds, "peregrine_retention_sends_stop_seconds", "time until that hold fills the disk at its present rate, if it does",
 		func(h store.Hold) int64 { return int64(math.Floor(h.StopsSendsIn.Seconds())) })

@@ -47,6 +47,7 @@ type diskUse struct {
 
 	forceRoom  int64 // bytes until unexpired files are deleted; negative if they are
 	rejectRoom int64 // likewise until sends are rejected
+	moveRoom   int64 // the bytes that a move can write beside the log
 	totalBytes int64 // of the log's partition
 	full       bool  // above the limit for sends
 	exhausted  bool  // above the limit for draining too
@@ -63,10 +64,15 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	for i, dir := range []string{s.LogDir(), s.set.QueueDir} {
 		u, err := s.fsys.DiskUsage(dir)
 		if err != nil {
-			return diskUse{path: dir}, err
+			return diskUse{path: dir, moveRoom: math.MaxInt64}, err
 		}
 		if i == 0 {
 			worst.totalBytes = u.Total
+		}
+		// The moved records are beside the queues. Some network file systems report no size.
+		worst.moveRoom = max(u.Usable-min(moveMarginBytes, u.Total/200), 0)
+		if u.Used+u.Usable <= 0 {
+			worst.moveRoom = math.MaxInt64
 		}
 		// The bytes to be freed count for the log's partition. The queues usually share that
 		// partition, which is recognized by its total size.
@@ -140,7 +146,7 @@ func (s *Store) checkDisk() {
 // Room follows the appends between ticks.
 func (s *Store) noteRoom(allocated int64, disk *diskUse) {
 	s.roomEnd.Store(allocated + disk.rejectRoom)
-	if set := s.cleaner.set(); set.Forced || (set.ForcedUnlessOwed && !s.cleaner.isHeld.Load()) {
+	if forcing := s.cleaner.set().Forcing; forcing == base.ForceAlways || (forcing == base.ForceUnlessOwed && !s.cleaner.isHeld.Load()) {
 		s.diskBytes.Store(0)
 		return
 	}
@@ -168,7 +174,7 @@ func (s *Store) warnAboutDisk() {
 	if err != nil || total <= 0 {
 		return
 	}
-	if s.set.Retention.Forced && disk.forceRoom < min(total/20, forceFloorBytes/4) {
+	if s.set.Retention.Forcing == base.ForceAlways && disk.forceRoom < min(total/20, forceFloorBytes/4) {
 		s.logger.Warn("disk nearly full; unexpired messages will be deleted", "path", disk.path, "usedPercent", disk.pct,
 			"afterBytes", max(disk.forceRoom, 0),
 			"hint", "free some space, raise diskSpaceCleanForciblyRatio or remove cleanFileForciblyEnable=true")

@@ -78,7 +78,7 @@ func TestDiskLimits(t *testing.T) {
 
 			// Only a broker that may delete unconsumed messages warns at its start.
 			closeTest(t, s, true)
-			set.Retention.Forced = true
+			set.Retention.Forcing = base.ForceAlways
 			s = openLogged(t, fsys, set, &lines)
 			defer closeTest(t, s, true)
 			testutil.Equal(t, "warned", lines.Count("unexpired messages will be deleted") > 0, c.deletes)

@@ -15,6 +15,7 @@
 //	kv, kvqueue       a key-value store, and the queue files in it
 //	migrate/takeover  converts directories that Apache RocketMQ wrote with other settings
 //	snapshot          the state beside the log, for replicas and the tier
+//	moved             the owed records that retention has moved out of the log
 //	commitlog         append, sync and read
 //	consumequeue      the queues and their table
 //	index             lookup by key
@@ -33,6 +34,7 @@
 // # Lock order
 //
 //	cleaner.passMu
+//	cleaner.deleteMu
 //	Store.deleteMu
 //	batchqueue.Exporter.filesMu
 //	consumequeue.Table.syncMu

@@ -5,20 +5,21 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"peregrine/internal/message"
+	"peregrine/store/internal/base"
 )
 
-// Hold is the part of the log that retention keeps for one consumer group, or for one kind of
-// pending messages. Files are deleted in order, so a hold reaches from its oldest owed message to
-// the end of the log.
+// Hold is the messages that retention keeps for one consumer group, or for one kind of other owed
+// messages, in the log or moved. Those in the newest log file do not count.
 type Hold struct {
 	Kind  BacklogKind
 	Group string // empty unless Kind is BacklogUnconsumed
 	Topic string // of the oldest owed message
 	From  message.PhyOffset
-	Bytes int64
+	Bytes int64 // an estimate
 	// IsExpired says that the oldest owed message is older than fileReservedTime.
 	IsExpired bool
 	// StopsSendsIn is the time until the disk is full, if the hold goes on growing at its present
@@ -28,14 +29,20 @@ type Hold struct {
 	IsLarge bool
 
 	growth float64 // of Bytes, per second
+	oldest Place
 }
 
 // NeedsAttention reports whether the operator should hear of the hold. Every group that is a little
-// behind has a hold, and most of those are harmless.
-func (h Hold) NeedsAttention() bool { return h.IsExpired || h.IsLarge }
+// behind has a hold, and most of those are harmless. Old dead letters are usual too.
+func (h Hold) NeedsAttention() bool {
+	return h.IsLarge || (h.IsExpired && h.Kind != BacklogDeadLetters)
+}
 
 // Holder names the group or the kind of messages.
 func (h Hold) Holder() string {
+	if h.Kind == BacklogDeadLetters {
+		return "the backlog of dead letters"
+	}
 	if h.Group == "" {
 		return "the backlog of " + h.Kind.String() + " messages"
 	}
@@ -44,6 +51,9 @@ func (h Hold) Holder() string {
 
 // Remedy says how to end the hold.
 func (h Hold) Remedy() string {
+	if h.Kind == BacklogDeadLetters {
+		return `redrive or skip them with "peregrine dlq", or add disk space`
+	}
 	if h.Group == "" {
 		return "wait for those messages, or add disk space"
 	}
@@ -54,23 +64,24 @@ func (h Hold) Remedy() string {
 // owed is the result of one look at all backlogs. It does not change once it is published.
 type owed struct {
 	at time.Time
-	// unconsumedFrom is the log offset of the first unconsumed message, and anyFrom the offset of
-	// the first owed message of any kind. Neither is beyond the dispatched log.
-	unconsumedFrom, anyFrom message.PhyOffset
-	holds                   []Hold // oldest first
+	// from is the log offset of the first owed message, apart from dead letters. It is not beyond
+	// the dispatched log.
+	from           message.PhyOffset
+	holds          []Hold // largest first
+	givesUpExpired bool   // see Store.GivesUpExpired
 }
 
-// OldestHold returns the first of Holds, or the zero value.
-func (r RetentionStats) OldestHold() Hold {
-	if len(r.Holds) > 0 {
-		return r.Holds[0]
+// NotableHold returns the largest of Holds that needs attention, or the zero value.
+func (r RetentionStats) NotableHold() Hold {
+	if i := slices.IndexFunc(r.Holds, Hold.NeedsAttention); i >= 0 {
+		return r.Holds[i]
 	}
 	return Hold{}
 }
 
 // OwedFrom returns the log offset before which the last pass of retention has found no owed
 // message. A master tells its slaves; see SetOwedOnMaster.
-func (s *Store) OwedFrom() message.PhyOffset { return s.cleaner.owed.Load().anyFrom }
+func (s *Store) OwedFrom() message.PhyOffset { return s.cleaner.owed.Load().from }
 
 // SetOwedOnMaster passes the master's OwedFrom to a slave. A slave learns of the consumers'
 // progress from the log. Once its disk is full it cannot copy the log any more, so without this it
@@ -85,37 +96,44 @@ func (s *Store) PassedOnMaster() message.PhyOffset {
 	return message.PhyOffset(s.cleaner.owedOnMaster.Load())
 }
 
-// surveyOwed finds the oldest owed message of each group and of each kind of pending messages, and
-// publishes the result. It reads one unit for each queue with a backlog. The caller holds passMu.
+// surveyOwed finds the holds, and publishes the result. It reads one unit for each queue with a
+// backlog, and some more if the backlog begins before the newest file. The caller holds passMu.
 func (c *cleaner) surveyOwed() {
-	next := &owed{at: time.Now(), unconsumedFrom: c.dispatched()}
+	next := &owed{at: time.Now(), from: c.dispatched(), givesUpExpired: c.pressure().mayGiveUp(true) != noKinds}
 	var backlogs []Backlog
-	if c.s.log.OldestDeletable() != nil {
-		backlogs = append(c.s.listUnconsumed(), c.s.listBacklogs()...)
+	if c.s.log.OldestDeletable() != nil || c.s.moved.Bytes() > 0 {
+		backlogs = c.s.listOwed()
 	} else {
-		next.unconsumedFrom = c.s.MinPhy() // no file can go, so spare the services the question
+		next.from = c.s.MinPhy() // no file can go, so spare the services the question
 	}
-	next.anyFrom = next.unconsumedFrom
 	byHolder := map[Hold]Hold{}
 	for _, b := range backlogs {
-		from := c.s.firstOnlyInLog(b)
+		from := c.s.firstOwed(b)
 		if b.Kind == BacklogUnconsumed {
 			from = max(from, c.s.PassedOnMaster())
-			next.unconsumedFrom = min(next.unconsumedFrom, from)
 		}
-		next.anyFrom = min(next.anyFrom, from)
-		// The newest file is never deleted anyway, and messages that can be copied hold nothing.
-		if int64(from) >= int64(c.s.Wrote())/c.s.set.SegmentBytes*c.s.set.SegmentBytes || b.CopyForward != nil {
+		if b.Kind != BacklogDeadLetters {
+			next.from = min(next.from, from)
+		}
+		if from >= c.s.newestFileStart() {
 			continue
 		}
+		bytes := c.s.bytesOwed(b, from)
 		holder := Hold{Kind: b.Kind, Group: b.Group}
-		if known, ok := byHolder[holder]; !ok || from < known.From {
-			byHolder[holder] = Hold{Kind: b.Kind, Group: b.Group, Topic: b.Queue.Topic(), From: from}
+		h, known := byHolder[holder]
+		if !known || from < h.From {
+			h = Hold{Kind: b.Kind, Group: b.Group, Topic: b.Queue.Topic(), From: from, Bytes: h.Bytes,
+				oldest: Place{Queue: b.Queue, Offset: b.From}}
+		}
+		h.Bytes += bytes
+		// A backlog of which the group's filter selects nothing is no hold.
+		if bytes > 1 {
+			byHolder[holder] = h
 		}
 	}
-	if !c.set().Forced {
+	if c.set().Forcing != base.ForceAlways {
 		next.holds = slices.SortedFunc(maps.Values(byHolder), func(a, b Hold) int {
-			return cmp.Or(cmp.Compare(a.From, b.From), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Kind, b.Kind))
+			return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Group, b.Group), cmp.Compare(a.Kind, b.Kind))
 		})
 		next.holds = next.holds[:min(len(next.holds), holdsMax)]
 	}
@@ -124,14 +142,37 @@ func (c *cleaner) surveyOwed() {
 	c.surveyTook = time.Since(next.at)
 }
 
-// forecast fills in how large the holds are and when they stop the sends, and gives the log the
-// words for a rejected send. last is the result of the previous survey.
+// bytesOwed estimates the size of a backlog whose first owed message is at a log offset.
+func (s *Store) bytesOwed(b Backlog, first message.PhyOffset) (bytes int64) {
+	q := b.Queue
+	if x := q.Moved(); b.From < min(x.End, q.Min()) {
+		from := max(b.From, x.First)
+		share := float64(x.End-from) / float64(x.End-x.First)
+		if b.Only != nil {
+			share = float64(len(b.Only(from, x.End))) / float64(x.Entries)
+		}
+		bytes = int64(min(share, 1) * float64(x.Bytes))
+	}
+	from, end := max(b.From, q.Min()), q.Max()
+	if s.HasTier() || s.log.IsReplica() {
+		from, _ = q.Search(min(from, end), end, first) // after an error, the whole queue counts
+	}
+	if from >= end {
+		return bytes
+	}
+	return bytes + estimateBytes(claimsOf([]portion{{b, max(from, q.Min()), end}}, allKinds), 1)
+}
+
+// forecast fills in when the holds stop the sends, and gives the log the words for a rejected send.
+// last is the result of the previous survey.
 func (c *cleaner) forecast(next, last *owed) {
 	disk, elapsed := c.disk(), next.at.Sub(last.at)
 	for i := range next.holds {
 		h := &next.holds[i]
-		h.Bytes = int64(c.s.Wrote() - h.From)
-		age := time.Duration(c.s.log.Now()-c.s.log.StoreTimeFrom(h.From)) * time.Millisecond
+		var age time.Duration
+		if stored := c.s.storeTimeOf(h); stored >= 0 {
+			age = (c.s.log.Now() - stored).Duration()
+		}
 		h.IsExpired = age > c.set().Keep
 		h.StopsSendsIn = -1
 		if j := slices.IndexFunc(last.holds, func(old Hold) bool { return old.Holder() == h.Holder() }); j >= 0 && elapsed > 0 {
@@ -141,11 +182,15 @@ func (c *cleaner) forecast(next, last *owed) {
 			h.growth = cmp.Or(old.growth, rate)
 			h.growth += (rate - h.growth) * min(elapsed.Seconds()/growthWindow.Seconds(), 1)
 		}
-		if !c.set().ForcedUnlessOwed || !disk.known {
+		if c.set().Forcing != base.ForceUnlessOwed || !disk.known {
 			continue
 		}
-		// The files before the hold will be deleted when their space is needed.
-		room := max(disk.rejectRoom+int64(h.From-c.s.MinPhy())/c.s.set.SegmentBytes*c.s.set.SegmentBytes, 0)
+		// All that the hold does not take will be deleted when its space is needed.
+		stored := int64(c.s.Wrote()-c.s.MinPhy()) + c.s.moved.Bytes()
+		room := max(disk.rejectRoom+max(stored-h.Bytes, 0), 0)
+		if isStopped := disk.rejectRoom <= 0 && c.isHeld.Load(); isStopped && 4*h.Bytes >= next.holds[0].Bytes {
+			room = 0
+		}
 		h.IsLarge = 3*h.Bytes >= room
 		if seconds := float64(room) / max(h.growth, 0); room == 0 {
 			h.StopsSendsIn = 0
@@ -156,13 +201,31 @@ func (c *cleaner) forecast(next, last *owed) {
 	c.s.log.SetHolder(c.explainRejection(next.holds))
 }
 
-// explainRejection returns what a producer is told about the oldest hold when the disk is full.
+// storeTimeOf returns when the oldest message of a hold was stored, or -1.
+func (s *Store) storeTimeOf(h *Hold) message.Millis {
+	if h.From >= s.MinPhy() {
+		return s.log.StoreTimeFrom(h.From)
+	}
+	stored, _ := h.oldest.Queue.StoreTimeAt(h.oldest.Offset)
+	return stored
+}
+
+// explainRejection returns what a producer is told about the largest holds when the disk is full.
 func (c *cleaner) explainRejection(holds []Hold) string {
 	switch {
-	case len(holds) == 0 || !c.set().ForcedUnlessOwed:
+	case len(holds) == 0 || c.set().Forcing != base.ForceUnlessOwed:
 		return ""
 	case c.set().HidesGroups:
 		return `the log has messages that consumers are still owed; an administrator can see why with "peregrine health"`
 	}
-	return fmt.Sprintf("the log is kept for %s; %s", holds[0].Holder(), holds[0].Remedy())
+	var holders, remedies []string
+	for _, h := range holds[:min(len(holds), holdersNamedMax)] {
+		if 4*h.Bytes >= holds[0].Bytes {
+			holders = append(holders, h.Holder())
+		}
+		if 4*h.Bytes >= holds[0].Bytes && !slices.Contains(remedies, h.Remedy()) {
+			remedies = append(remedies, h.Remedy())
+		}
+	}
+	return fmt.Sprintf("the log is kept for %s; %s", strings.Join(holders, " and "), strings.Join(remedies, "; "))
 }

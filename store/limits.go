@@ -13,13 +13,23 @@ const (
 	// manualPasses is the number of passes that ignore deleteWhen after DeleteExpiredLog, as in
 	// Apache RocketMQ.
 	manualPasses = 20
-	// poppedHoldMax is how long popped messages keep a log file after it has expired. Up to a day
-	// of that passes before deleteWhen comes, which leaves a delivery 12 hours.
-	poppedHoldMax = 36 * time.Hour
-	// copiesWaitMax is how long after the expiry of a log file a slave waits for its master to copy
-	// the popped messages. A master does that within poppedHoldMax and a day. The copies never come
-	// if the master has given the messages up, is Apache RocketMQ, or is gone.
-	copiesWaitMax = 7 * 24 * time.Hour
+	// A move looks at moveStepBytes of a log file at a time, reads up to unitsPerRead units at
+	// once, and has up to prefetchedEntries records fetched together.
+	moveStepBytes     = 16 << 20
+	unitsPerRead      = 512
+	prefetchedEntries = 256
+	// moveMarginBytes is the free space that a move leaves for the queues and the state files.
+	moveMarginBytes = 1 << 20
+	// unreadableMax is for how long the reads of an owed record must fail before it is given up.
+	unreadableMax = time.Minute
+	// smallMovedFileBytes is the size below which moved files are joined.
+	smallMovedFileBytes = 1 << 20
+	// The size of a backlog is estimated from samples of sampleUnits units. A verdict takes
+	// verdictSamples of each queue.
+	sampleUnits    = 32
+	verdictSamples = 4
+	// holdersNamedMax bounds the holders that a rejected send names.
+	holdersNamedMax = 3
 	// holdsMax bounds the holds that are reported, and growthWindow is the time over which their
 	// growth is averaged.
 	holdsMax     = 100
@@ -33,6 +43,8 @@ const (
 	// The automatic disk limits are Apache's ratios, but only while less than their floor is free.
 	rejectPercent, rejectFloorBytes = 90, 4 << 30
 	forcePercent, forceFloorBytes   = 85, 8 << 30
+	// usedPercent is the automatic diskMaxUsedSpaceRatio.
+	usedPercent = 75
 	// resumePercent is how far usage must fall below the limit before sends are accepted again.
 	resumePercent = 5
 	// A new store on a disk below smallDiskBytes gets log files of which at least smallDiskFiles

@@ -13,7 +13,8 @@ const dispatchWaitMax = 5 * time.Second
 // ReadMessage is ReadRecord for an offset that a peer supplied. Bytes inside a message body can
 // look like a record, so it returns ErrNoRecord unless the record's queue has a unit that points to
 // phy. If that unit is still to come, it calls caughtUp, which blocks until every record before end
-// is dispatched. v aliases the result. A record that has left the log is looked up in the tier.
+// is dispatched. v aliases the result. A record that has left the log is looked up among the
+// moved records, and then in the tier.
 func (s *Store) ReadMessage(
 	phy message.PhyOffset, v *message.View, caughtUp func(end message.PhyOffset, deadline time.Time) error,
 ) ([]byte, error) {
@@ -23,6 +24,13 @@ func (s *Store) ReadMessage(
 		_ = caughtUp(phy+1, time.Now().Add(dispatchWaitMax))
 	}
 	record, err := s.ReadRecord(nil, phy, v)
+	if err != nil && phy < s.MinPhy() {
+		if record, err = s.moved.Message(phy, v); err == nil && s.isHidden(v) {
+			return nil, errNotQueued
+		} else if err == nil {
+			return record, nil
+		}
+	}
 	if tier := s.tier.Load(); err != nil && tier != nil && phy < s.MinPhy() {
 		if record, err = (*tier).Message(phy); err != nil {
 			return nil, err

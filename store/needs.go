@@ -1,15 +1,12 @@
 package store
 
 import (
-	"cmp"
+	"errors"
 	"iter"
-	"maps"
-	"slices"
-	"strings"
 	"sync/atomic"
 
 	"peregrine/internal/message"
-	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // Who still needs a record
@@ -19,12 +16,13 @@ import (
 //
 //   - RetainFrom is for records from which a restart would rebuild what the service has not saved.
 //     That ends within seconds, so even a full disk waits for it.
-//   - RetainBacklogs is for pending messages, which can wait for hours. They may leave the log once
-//     the tier has them, so the service must be able to read them from there.
-//   - RetainUnconsumed is for the messages that an active consumer group has not passed. They too
-//     may leave the log for the tier.
+//   - RetainBacklogs is for pending messages, which can wait for hours.
+//   - RetainUnread is for the messages that an active consumer group has not passed, and for dead
+//     letters that no operator has handled.
 //
-// Pending and unconsumed messages are owed. cleaner.verdictOn decides whether their file must stay.
+// The messages of the last two are owed. They may leave the log once the tier has them or they have
+// been moved, so the service must read them through their Queue. decide says whether their file
+// must stay.
 
 // RetainFrom adds a function that returns the offset of the first dispatched record that must
 // not be deleted yet, even on a full disk. It is called by one goroutine at a time, and only when
@@ -48,31 +46,36 @@ func (c *cleaner) retainedFrom() message.PhyOffset {
 // BacklogKind says what the messages of a Backlog wait for.
 type BacklogKind uint8
 
-// The kinds of owed messages. All but the last are pending messages.
+// The kinds of owed messages. The first three are pending messages.
 const (
-	BacklogDelayed    BacklogKind = iota // delay levels and consumer retries
-	BacklogHalf                          // open transactions
-	BacklogPopped                        // popped and not acknowledged
-	BacklogUnconsumed                    // not passed by an active group
+	BacklogDelayed     BacklogKind = iota // delay levels and consumer retries
+	BacklogHalf                           // open transactions
+	BacklogPopped                         // popped and not acknowledged
+	BacklogUnconsumed                     // not passed by an active group
+	BacklogDeadLetters                    // neither redriven nor skipped
 	backlogKinds
 )
 
 func (k BacklogKind) String() string {
-	return [...]string{"delayed", "half", "popped", "unconsumed"}[k]
+	return [...]string{"delayed", "half", "popped", "unconsumed", "dead"}[k]
 }
 
-// Backlog is the part of a queue that a service has yet to read.
+// Backlog is the part of a queue that a service has yet to read. Only the cleaner calls Only and
+// Selects.
 type Backlog struct {
 	Kind  BacklogKind
 	Group string // only for BacklogUnconsumed
 	Queue *Queue
 	From  message.QueueOffset
-	// Count returns how many of the offsets [from, to) are pending messages. If it is nil, all are.
+	// Only, if set, returns those of the offsets [from, to) that the service still needs.
+	Only func(from, to message.QueueOffset) []message.QueueOffset
+	// Selects, if set, reports whether the filter of the group may select a message. It may read
+	// the message.
+	Selects func(message.QueueOffset, Unit) bool
+	// Count returns how many of the offsets [from, to) would be lost if they were deleted. If it is
+	// nil, all would.
 	Count func(from, to message.QueueOffset) int64
-	// CopyForward, if set, copies those messages to the end of the log, so that they leave the
-	// backlog. Only the cleaner calls it.
-	CopyForward func(from, to message.QueueOffset) error
-	// Origin is the queue that the messages came from, if they are such copies.
+	// Origin is the queue that the messages came from, if they are copies of popped messages.
 	Origin *Queue
 }
 
@@ -87,32 +90,27 @@ func (b Backlog) count(from, to message.QueueOffset) int64 {
 // and of the tier, so listing them must not wait for either.
 func (s *Store) RetainBacklogs(backlogs iter.Seq[Backlog]) { s.cleaner.backlogs.add(backlogs) }
 
-// RetainUnconsumed adds the backlogs of the active consumer groups, which are listed like those of
+// RetainUnread adds backlogs of consumer groups or of dead letters, which are listed like those of
 // RetainBacklogs. With cleanFileForciblyEnable=true they are never listed.
-func (s *Store) RetainUnconsumed(backlogs iter.Seq[Backlog]) { s.cleaner.unconsumed.add(backlogs) }
+func (s *Store) RetainUnread(backlogs iter.Seq[Backlog]) { s.cleaner.unread.add(backlogs) }
 
-// BeforeDeletion adds a function that copies messages out of the log range [start, end) right
-// before retention deletes it, although they hold no file. After an error the file stays for
-// another attempt, but only if mayWait is set.
-func (s *Store) BeforeDeletion(rescue func(start, end message.PhyOffset, mayWait bool) error) {
-	s.cleaner.rescues.add(rescue)
-}
-
-// StopDeletions returns when retention deletes no more log files. Call it before dispatch stops. A
-// deletion may append copies of messages, and no queue would get them after a clean shutdown.
+// StopDeletions returns when retention deletes no more files. Call it before the services stop,
+// since they could no longer say what they need.
 func (s *Store) StopDeletions() {
-	s.cleaner.copyMu.Lock()
-	defer s.cleaner.copyMu.Unlock()
+	s.cleaner.deleteMu.Lock()
+	defer s.cleaner.deleteMu.Unlock()
 	s.cleaner.isStopped = true
 }
 
 func (s *Store) listBacklogs() []Backlog { return listLive(&s.cleaner.backlogs) }
 
-func (s *Store) listUnconsumed() []Backlog {
-	if s.cleaner.set().Forced {
-		return nil
+// listOwed lists the unread messages first. A message that is popped meanwhile is then in both
+// lists, and in the other order it would be in neither.
+func (s *Store) listOwed() (list []Backlog) {
+	if s.cleaner.set().Forcing != base.ForceAlways {
+		list = listLive(&s.cleaner.unread)
 	}
-	return listLive(&s.cleaner.unconsumed)
+	return append(list, s.listBacklogs()...)
 }
 
 func listLive(services *hooks[iter.Seq[Backlog]]) (list []Backlog) {
@@ -130,7 +128,7 @@ func listLive(services *hooks[iter.Seq[Backlog]]) (list []Backlog) {
 // the tier. It syncs the log.
 func (s *Store) BacklogStarts() (map[*Queue]message.QueueOffset, error) {
 	starts := map[*Queue]message.QueueOffset{}
-	for _, b := range append(s.listUnconsumed(), s.listBacklogs()...) {
+	for _, b := range s.listOwed() {
 		if from, ok := starts[b.Queue]; !ok || b.From < from {
 			starts[b.Queue] = b.From
 		}
@@ -148,47 +146,16 @@ func (s *Store) syncSuccessors() error {
 	return err
 }
 
-// backlogCounts has a number of messages for each BacklogKind.
-type backlogCounts [backlogKinds]int64
-
-// onlyInLog counts the pending messages in the log range [start, end) that the tier lacks.
-func (s *Store) onlyInLog(start, end message.PhyOffset) (counts backlogCounts, _ error) {
-	err := s.eachOnlyInLog(s.listBacklogs(), start, end, func(b Backlog, from, to message.QueueOffset) {
-		counts[b.Kind] += b.count(from, to)
-	})
-	return counts, err
-}
-
-// isWorthCopying estimates whether the pending messages take less than half of f. Otherwise a disk
-// that is full of popped messages would be copied round and round, and gain no space.
-func (c *cleaner) isWorthCopying(f *format.Segment) bool {
-	var bytes int64
-	err := c.s.eachOnlyInLog(c.s.listBacklogs(), f.Start, f.End, func(b Backlog, from, to message.QueueOffset) {
-		first, _ := b.Queue.LogUnitAt(from) // an error shows again when the message is copied
-		bytes += b.count(from, to) * int64(first.Size)
-	})
-	return err == nil && 2*bytes < int64(f.End-f.Start)
-}
-
-// copyForward asks the services to do without f, and logs a failure. A slave has nothing to ask.
-func (c *cleaner) copyForward(f *format.Segment) error {
-	var failed error
-	err := c.s.eachOnlyInLog(c.s.listBacklogs(), f.Start, f.End, func(b Backlog, from, to message.QueueOffset) {
-		if b.CopyForward != nil {
-			failed = cmp.Or(failed, b.CopyForward(from, to))
-		}
-	})
-	if err = cmp.Or(err, failed); err != nil {
-		c.s.logger.Warn("copying popped messages out of the oldest commitlog file failed", "file", f.Path, "err", err,
-			"hint", "add space, or delete the group or reset its offsets")
-	}
-	return err
-}
-
-// firstOnlyInLog returns the log offset of the first message of b that the tier lacks, or
-// Unlimited. If a unit cannot be read, it assumes the worst, which is the start of the log.
-func (s *Store) firstOnlyInLog(b Backlog) message.PhyOffset {
+// firstOwed returns the log offset of the first message of b that the tier lacks, or Unlimited. If
+// a unit cannot be read, it assumes the worst, which is the start of the log.
+func (s *Store) firstOwed(b Backlog) message.PhyOffset {
 	q, last := b.Queue, b.Queue.Max()
+	if x := q.Moved(); b.From < min(x.End, q.Min()) {
+		if next, err := s.moved.Find(q.Name(), b.From, 1); err == nil && len(next) > 0 {
+			return next[0].Unit.Phy
+		}
+		return x.FirstPhy
+	}
 	from := max(b.From, q.Min())
 	var err error
 	if tier := s.tier.Load(); tier != nil && from < last && (*tier).Holds(q, from) {
@@ -204,30 +171,6 @@ func (s *Store) firstOnlyInLog(b Backlog) message.PhyOffset {
 	return max(first.Phy, s.MinPhy())
 }
 
-// eachOnlyInLog visits the parts of some backlogs that are in the log range [start, end), and that
-// the tier lacks.
-func (s *Store) eachOnlyInLog(list []Backlog, start, end message.PhyOffset, visit func(b Backlog, from, to message.QueueOffset)) error {
-	tier := s.tier.Load()
-	uploaded := tier != nil && end <= s.uploaded()
-	for _, b := range list {
-		q := b.Queue
-		last := q.Max()
-		from, err := q.Search(min(max(b.From, q.Min()), last), last, start)
-		to := from
-		if err == nil {
-			to, err = q.Search(from, last, end)
-		}
-		switch {
-		case err != nil && !q.Gone():
-			return err
-		case err != nil, from == to, uploaded && (*tier).Holds(q, from):
-		default:
-			visit(b, from, to)
-		}
-	}
-	return nil
-}
-
 // awaitsUpload reports whether the log before end must stay because it is not in the tier. Only a
 // tier that is failing is not waited for when the disk limit forces a deletion.
 func (s *Store) awaitsUpload(end message.PhyOffset, force bool) bool {
@@ -241,55 +184,7 @@ func (s *Store) awaitsUpload(end message.PhyOffset, force bool) bool {
 	return !force || (tier != nil && (*tier).UploadNow())
 }
 
-// noteKept explains, once for each file, why it stays although it has expired or its space is
-// needed. A consumer can hold it for a long time and a configuration for ever, and with it all
-// later files.
-func (c *cleaner) noteKept(f *format.Segment, pending backlogCounts) {
-	if c.keptAt == f.End || pending == (backlogCounts{}) {
-		return
-	}
-	c.keptAt = f.End
-	c.s.logger.Warn("the oldest commitlog file is kept for its pending messages", "file", f.Path,
-		"delayed", pending[BacklogDelayed], "half", pending[BacklogHalf], "popped", pending[BacklogPopped],
-		"hint", "if this lasts, look for delay levels that are no longer configured and for POP groups that have stopped")
-}
-
-// lossCounts are the pending messages that retention has deleted.
+// lossCounts are the owed messages that retention has deleted.
 type lossCounts [backlogKinds]atomic.Int64
 
-// noteLost reports the pending messages of a file that is being deleted.
-func (c *cleaner) noteLost(path string, lost backlogCounts, force bool) {
-	for kind, n := range lost {
-		switch {
-		case n > 0 && force:
-			c.s.Losses().Report(true, c.s.logger.Error, "the disk limit has deleted pending messages",
-				"kind", BacklogKind(kind).String(), "messages", n, "file", path,
-				"hint", "add space or set peregrine.tier; unless cleanFileForciblyEnable is true, only expired files go")
-		case n > 0:
-			c.s.Losses().Report(true, c.s.logger.Warn, "popped messages have expired without an acknowledgement",
-				"messages", n, "file", path, "hint", "look for a group that has stopped or is stuck with peregrine group lag")
-		}
-	}
-}
-
-// unconsumedIn counts, by group, the unconsumed messages of f that the tier lacks.
-func (c *cleaner) unconsumedIn(f *format.Segment) (map[string]int64, error) {
-	byGroup := map[string]int64{}
-	err := c.s.eachOnlyInLog(c.s.listUnconsumed(), f.Start, f.End, func(b Backlog, from, to message.QueueOffset) {
-		byGroup[b.Group] += b.count(from, to)
-	})
-	return byGroup, err
-}
-
-// noteUnconsumedLost lists the result of unconsumedIn for a file that is being deleted.
-func (c *cleaner) noteUnconsumedLost(path string, byGroup map[string]int64) {
-	var total int64
-	for _, n := range byGroup {
-		total += n
-	}
-	if groups := slices.Sorted(maps.Keys(byGroup)); total > 0 {
-		c.s.Losses().Report(true, c.s.logger.Error, "expired messages were deleted before an active group had consumed them",
-			"groups", strings.Join(groups[:min(len(groups), holdsMax)], ","), "messages", total, "file", path,
-			"hint", "the disk is above diskMaxUsedSpaceRatio; add space, and see peregrine group why")
-	}
-}
+var errServiceIsRecovering = errors.New("a service has yet to rebuild its state from the log")

@@ -211,8 +211,8 @@ func adjustableOf(c *config.Config) (base.Adjustable, error) {
 		Interval: message.Millis(c.CleanResourceInterval).Duration(), Keep: time.Duration(c.FileReservedTime) * time.Hour, Hours: hours,
 		Batch: c.DeleteFileBatchMax, FilePause: message.Millis(c.DeleteCommitLogFilesInterval).Duration(),
 		QueuePause: message.Millis(c.DeleteConsumeQueueFilesInterval).Duration(),
-		UsedPct:    c.DiskMaxUsedSpaceRatio,
-		Forced:     c.CleanFileForciblyEnable == "true", ForcedUnlessOwed: c.CleanFileForciblyEnable == "auto",
+		UsedPct:    cmp.Or(c.DiskMaxUsedSpaceRatio, usedPercent), IsUsedPctSet: c.DiskMaxUsedSpaceRatio != config.Auto,
+		Forcing:     forcingOf(c),
 		HidesGroups: c.IsolatesTenants(),
 	}
 	return a, err
@@ -232,3 +232,13 @@ func (s *Store) Configure(c *config.Config) {
 
 // nowMillis is the default clock.
 func nowMillis() message.Millis { return message.Millis(time.Now().UnixMilli()) }
+
+func forcingOf(c *config.Config) base.Forcing {
+	switch {
+	case c.DeletesOwedMessages():
+		return base.ForceAlways
+	case c.DeletesUnexpiredFiles():
+		return base.ForceUnlessOwed
+	}
+	return base.ForceNever
+}

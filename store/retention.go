@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"iter"
 	"strconv"
 	"strings"
@@ -36,7 +35,8 @@ func parseHours(text string) (hours [24]bool, err error) {
 }
 
 // cleaner implements retention on its own goroutine. It deletes expired log files and, on a nearly
-// full disk, the oldest ones. verdictOn says when a file with owed messages stays.
+// full disk, the oldest ones. It moves their owed messages first, and decide says when a file
+// stays for those instead.
 //
 // Deletion has three steps so that readers never see a partial file: the file leaves the file
 // table, it is unlinked, and once it is unmapped its blocks are freed. The queues and the index are
@@ -56,9 +56,9 @@ type cleaner struct {
 	// pending counts the bytes of deleted files that are not yet freed.
 	pending atomic.Int64
 	counts  retentionCounts
-	// copyMu is held while messages are copied out of a log file and the file is deleted. It
-	// guards isStopped; see Store.StopDeletions.
-	copyMu    loop.Mutex
+	// deleteMu is held while messages are moved out of a log file and the file is deleted, and
+	// during a sweep. It guards isStopped; see Store.StopDeletions.
+	deleteMu  loop.Mutex
 	isStopped bool
 	// See Store.OnTrim.
 	onTrim atomic.Pointer[func(message.PhyOffset, []Trim)]
@@ -69,31 +69,45 @@ type cleaner struct {
 	// asking is held while the functions of retainFrom are called. passMu is not used for that,
 	// because a snapshot would then have to wait for a whole pass.
 	asking loop.Mutex
-	// See Store.RetainBacklogs, Store.RetainUnconsumed and Store.BeforeDeletion.
-	backlogs, unconsumed hooks[iter.Seq[Backlog]]
-	rescues              hooks[func(start, end message.PhyOffset, mayWait bool) error]
+	// See Store.RetainBacklogs and Store.RetainUnread.
+	backlogs, unread hooks[iter.Seq[Backlog]]
 
 	owed         atomic.Pointer[owed] // of the last survey; never nil
 	owedOnMaster atomic.Int64         // see Store.SetOwedOnMaster
 	// isHeld says that the last pass wanted to delete a file, and has kept it for owed messages.
 	// The next passes try again at any hour, so that a seek or a deletion frees the space soon.
-	isHeld atomic.Bool
+	isHeld        atomic.Bool
+	hasLostUnread atomic.Bool // see Store.HasGivenUpUnread
 
 	passMu          loop.Mutex // serializes passes and guards the fields below
 	pendingDeletion []*commitlog.DeletedFile
 	trimmed         message.PhyOffset // log start at the last successful trim
 	stuckAt         message.PhyOffset // end of the last file that warnIfStuck has named
 	keptAt          message.PhyOffset // likewise for noteKept
+	moveFailedAt    message.PhyOffset // likewise for a failed move
 	surveyTook      time.Duration     // by the last call of surveyOwed
 	leftovers       bool              // queue or index files may still need deleting
 	removeFailed    bool              // suppresses repeated log lines
 	syncFailed      bool              // likewise, for queue syncs
+	sweepFailed     bool              // likewise, for sweeps
+	sweptAt         time.Time         // the end of the last sweep
+	sweepTook       time.Duration
+	// hasGivenUpAll means that this pass has found no moved message that it may give up.
+	hasGivenUpAll bool
+	// unreadable has the records of the oldest file that a move has failed to read, and since when.
+	unreadable map[message.PhyOffset]time.Time
+}
+
+func newCleaner(s *Store) *cleaner {
+	c := &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true, unreadable: map[message.PhyOffset]time.Time{}}
+	c.owed.Store(&owed{})
+	return c
 }
 
 // retentionCounts are read by Store.Retention.
 type retentionCounts struct {
-	passes, files, forced, bytes, queueFiles atomic.Int64
-	lost                                     lossCounts
+	passes, files, forced, bytes, queueFiles, movedBytes atomic.Int64
+	lost                                                 lossCounts
 }
 
 // set returns the current retention settings.
@@ -108,7 +122,7 @@ func (c *cleaner) requestPass() {
 // makeSpace triggers a pass for the disk limit. By default that ends the delay after a start, since
 // a broker on a small disk would otherwise reject sends after each restart.
 func (c *cleaner) makeSpace() {
-	if c.s.isServing.Load() && c.set().ForcedUnlessOwed {
+	if c.s.isServing.Load() && c.set().Forcing == base.ForceUnlessOwed {
 		c.began.Store(true)
 	}
 	if c.began.Load() {
@@ -163,11 +177,9 @@ func (c *cleaner) pass() {
 	defer c.passMu.Unlock()
 	c.counts.passes.Add(1)
 	c.freeUnmapped()
-	// A pass that deletes makes its own survey, and a second survey would double its cost.
-	lastSurvey := c.owed.Load()
-	if c.isHeld.Load() {
-		c.refreshOwed()
-	}
+	c.hasGivenUpAll = false
+	c.hasLostUnread.Store(false)
+	c.sweepIfDue()
 	now := time.UnixMilli(int64(c.s.log.Now()))
 	due := c.set().Hours[now.Hour()] || c.s.shortOfSpace.Load() || c.isHeld.Load()
 	if c.manual.Load() > 0 {
@@ -176,12 +188,14 @@ func (c *cleaner) pass() {
 	}
 	disk := c.disk()
 	if due || !disk.known || disk.pct > c.set().UsedPct || disk.forceRoom < 0 {
-		c.deleteExpired(now)
-	}
-	if c.owed.Load() == lastSurvey {
-		c.refreshOwed()
+		// Give moved messages up only when the log has nothing else to give.
+		if isStuck := c.deleteExpired(now); isStuck && c.canGiveUpMoved(c.pressure()) {
+			c.hasGivenUpAll = !c.sweep(true)
+			c.deleteExpired(now)
+		}
 	}
 	c.trim()
+	c.refreshOwed()
 }
 
 // refreshOwed calls surveyOwed, unless that would take too much of the broker's time.
@@ -191,205 +205,84 @@ func (c *cleaner) refreshOwed() {
 	}
 }
 
-// verdict is what retention may do with the oldest log file.
-type verdict struct {
-	mayGo bool // if nothing in it is owed
-	// isUrgent means that the disk limit needs the file's space.
-	isUrgent bool
-	// These say which owed messages do not keep the file. They are then listed as a loss.
-	losesUnconsumed, losesPending bool
-}
-
-// verdictOn is the rule of retention. overdue is the time since the oldest file has expired. By
-// default an unexpired file never takes an owed message with it, and sends are rejected instead. An
-// expired file takes unconsumed messages only above diskMaxUsedSpaceRatio, and pending messages
-// only above diskSpaceCleanForciblyRatio.
-func (c *cleaner) verdictOn(overdue time.Duration) (v verdict) {
-	set, disk := c.set(), c.disk()
-	isExpired := overdue >= 0
-	v.isUrgent = disk.forceRoom < 0 && (set.Forced || set.ForcedUnlessOwed)
-	v.mayGo = isExpired || v.isUrgent
-	v.losesUnconsumed = set.Forced || (isExpired && (disk.pct > set.UsedPct || disk.forceRoom < 0))
-	v.losesPending = v.isUrgent && (set.Forced || isExpired)
-	return v
-}
-
 // deleteExpired deletes up to Batch files, oldest first: those last modified more than Keep ago,
 // and newer ones while usage exceeds diskSpaceCleanForciblyRatio. The newest file with records is
-// always kept, and so is one that a service or a consumer group needs; see needs.go.
+// always kept, and so is one that a service needs; see needs.go. isStuck means that no further file
+// can go, and that waiting for a service or for the next pass would not change that.
 //
 // There are two differences from Apache RocketMQ. Usage is rechecked before each unexpired file, so
 // no more is deleted than necessary. And a file is kept until the units of all its records are
 // durable; otherwise their queue offsets could be reused after a crash.
-func (c *cleaner) deleteExpired(now time.Time) {
-	l := c.s.log
+func (c *cleaner) deleteExpired(now time.Time) (isStuck bool) {
 	deleted, forced := 0, 0
 	isHeld := false
-	defer func() { c.isHeld.Store(isHeld) }()
+	defer func() {
+		c.isHeld.Store(isHeld)
+		c.noteDeleted(deleted, forced)
+	}()
 	durableEnd := message.PhyOffset(-1) // computed on first use
 	for deleted < c.set().Batch {
-		f := l.OldestDeletable()
+		f := c.s.log.OldestDeletable()
 		if f == nil {
-			break
+			return true
 		}
-		info, err := c.s.fsys.Stat(f.Path)
-		// A file that was deleted from outside must still be dropped from the log's file table.
-		gone := errors.Is(err, fs.ErrNotExist)
-		if err != nil && !gone {
+		known, err := c.factsOfAge(f, now)
+		if err != nil {
 			c.s.logger.Warn("cannot stat commitlog file; skipping retention", "file", f.Path, "err", err)
-			break
+			return false
 		}
-		overdue := c.age(info.ModTime, now) - c.set().Keep
-		v := c.verdictOn(overdue)
-		v.losesUnconsumed = v.losesUnconsumed || gone
-		if !v.mayGo || c.s.awaitsUpload(f.End, v.isUrgent) {
-			break
+		if !known.mayGo() || c.s.awaitsUpload(f.End, known.isUrgent()) {
+			return !known.mayGo()
 		}
 		// A group can hold the file for days, so do not sync the queues for each new look at it.
-		if isHeld = c.isHeld.Load() && c.keepsUnconsumed(f, v); isHeld {
-			break
+		if isHeld = deleted == 0 && c.isHeld.Load() && c.staysForOwed(f, known); isHeld {
+			return true
 		}
 		if durableEnd < 0 {
+			// Only after this are all queues and tables known to reflect the log before durableEnd.
 			durableEnd = c.syncQueues()
 			durableEnd = min(durableEnd, c.retainedFrom())
-			// Only now are all queues and tables known to reflect the log before durableEnd.
-			c.surveyOwed()
 		}
 		if f.End > durableEnd {
 			c.warnIfStuck(f)
-			break
+			return false
 		}
 		if deleted > 0 && !c.pause(c.set().FilePause) {
-			break
+			return false
 		}
-		if isHeld = !c.deleteUnlessOwed(f, overdue, gone, v); isHeld {
-			break
+		if isHeld = !c.deleteUnlessOwed(f, known); isHeld {
+			return true
 		}
 		deleted++
-		if overdue < 0 {
+		if !known.isExpired {
 			forced++
 		}
 	}
+	return false
+}
+
+func (c *cleaner) noteDeleted(deleted, forced int) {
 	if deleted == 0 {
 		return
 	}
 	c.counts.forced.Add(int64(forced))
 	line, disk := c.s.logger.Info, c.disk()
-	if forced > 0 && c.set().Forced {
+	if forced > 0 && c.set().Forcing == base.ForceAlways {
 		line = c.s.logger.Warn
 	}
-	line("commitlog files deleted", "files", deleted, "youngerThanFileReservedTime", forced, "logBegin", int64(l.MinPhy()),
+	line("commitlog files deleted", "files", deleted, "youngerThanFileReservedTime", forced, "logBegin", int64(c.s.MinPhy()),
 		"usedPercent", disk.pct, "path", disk.path)
 }
 
 // warnIfStuck explains, once for each file, why sends stay rejected although the disk limit may
 // delete unexpired files.
 func (c *cleaner) warnIfStuck(f *format.Segment) {
-	if c.stuckAt == f.End || !c.verdictOn(0).isUrgent || !errors.Is(c.s.AppendError(), ErrDiskFull) {
+	if c.stuckAt == f.End || !c.pressure().isUrgent() || !errors.Is(c.s.AppendError(), ErrDiskFull) {
 		return
 	}
 	c.stuckAt = f.End
 	c.s.logger.Warn("the disk limit waits for a service that has not saved the records of the oldest file", "file", f.Path,
 		"hint", "if this lasts, see the errors of compaction, the tier, timers, delays and transactions, or free some space")
-}
-
-// keepsUnconsumed reports whether f must stay for a group, as far as the last survey knows.
-func (c *cleaner) keepsUnconsumed(f *format.Segment, v verdict) bool {
-	return !v.losesUnconsumed && c.owed.Load().unconsumedFrom < f.End
-}
-
-// deleteUnlessOwed deletes f, the oldest log file, and reports whether it did. overdue is the time
-// since it has expired. It takes an owed message that the tier lacks only if v allows that, or if
-// the message has been popped for too long and cannot be copied.
-func (c *cleaner) deleteUnlessOwed(f *format.Segment, overdue time.Duration, gone bool, v verdict) bool {
-	c.copyMu.Lock()
-	defer c.copyMu.Unlock()
-	if c.isStopped {
-		return false
-	}
-
-	// For pending messages a slave takes its master's word only if it must, because the records
-	// that have ended them may not have reached the slave.
-	if f.End <= c.s.PassedOnMaster() && errors.Is(c.s.Health(), ErrDiskFull) {
-		return c.deleteLogFile(f, gone)
-	}
-	if c.keepsUnconsumed(f, v) {
-		return false
-	}
-	lost, err := c.s.onlyInLog(f.Start, f.End)
-	needsOnlyCopies := lost[BacklogPopped] > 0 && (v.losesPending || lost[BacklogDelayed]+lost[BacklogHalf] == 0)
-	copyFailed := false
-	needsRoom := v.isUrgent && !v.losesPending
-	if needsOnlyCopies && (c.cannotWait(overdue) || (needsRoom && c.isWorthCopying(f))) {
-		copyFailed = c.copyForward(f) != nil
-		lost, err = c.s.onlyInLog(f.Start, f.End)
-	}
-	if err != nil {
-		c.s.logger.Warn("cannot tell whether a commitlog file has pending messages", "file", f.Path, "err", err)
-	}
-
-	// Popped messages that cannot be copied hold an expired file for at most poppedHoldMax. For
-	// delayed and half messages, the broker's settings bound the wait. But any consumer can keep a
-	// popped message invisible for ever, and an ordered message stays popped when its consumer has
-	// gone. Since files are deleted in order, that would stop the expiry of every topic.
-	holding := lost
-	if overdue >= poppedHoldMax && (copyFailed || !c.mayAwaitCopies(f)) {
-		holding[BacklogPopped] = 0
-	}
-	if !v.losesPending && (err != nil || holding != backlogCounts{}) {
-		c.noteKept(f, holding)
-		return false
-	}
-
-	var unconsumed map[string]int64
-	if c.owed.Load().unconsumedFrom < f.End {
-		unconsumed, err = c.unconsumedIn(f)
-	}
-	if (err != nil && !v.losesPending) || !c.rescueFrom(f) || c.s.syncSuccessors() != nil {
-		return false
-	}
-	// Save the losses first. A crash right after the deletion would leave no trace of them.
-	if c.s.log.IsReplica() {
-		// Popped messages that a slave deletes are not lost: the master has them, or has reported
-		// their loss. If this slave is elected without the copies, package pop reports them.
-		lost[BacklogPopped] = 0
-	}
-	c.noteLost(f.Path, lost, v.losesPending)
-	c.noteUnconsumedLost(f.Path, unconsumed)
-	c.s.Losses().Save()
-	if !c.deleteLogFile(f, gone) {
-		return false
-	}
-	for kind, n := range lost {
-		c.counts.lost[kind].Add(n)
-	}
-	return true
-}
-
-// rescueFrom calls the functions of BeforeDeletion, and reports whether f may go.
-func (c *cleaner) rescueFrom(f *format.Segment) bool {
-	mayWait := c.mayAwaitCopies(f)
-	for _, rescue := range c.rescues.all() {
-		if rescue(f.Start, f.End, mayWait) != nil && mayWait {
-			return false
-		}
-	}
-	return true
-}
-
-// mayAwaitCopies reports whether f may stay for popped messages or dead letters that have no copy
-// yet. A slave cannot copy them, and if it is elected before the master's copies have arrived, f
-// is all that it has. The age of f is taken from the store time of the next record. Unlike the time
-// of the file, that is the same on all replicas.
-func (c *cleaner) mayAwaitCopies(f *format.Segment) bool {
-	age := time.Duration(c.s.log.Now()-c.s.log.StoreTimeFrom(f.End)) * time.Millisecond
-	return age.Abs() < c.set().Keep+copiesWaitMax && c.disk().forceRoom >= 0
-}
-
-// cannotWait reports whether a file has expired and must go without waiting for acks.
-func (c *cleaner) cannotWait(overdue time.Duration) bool {
-	isShort := c.s.shortOfSpace.Load() || c.disk().forceRoom < 0
-	return overdue >= poppedHoldMax || (overdue >= 0 && isShort)
 }
 
 // age returns the age of the oldest log file, given its modification time. If the clock was ahead
@@ -474,15 +367,17 @@ func (c *cleaner) disk() diskUse {
 
 // RetentionStats counts the work of retention since Open.
 type RetentionStats struct {
-	Passes       int64
-	Files        int64 `metric:"retention_log_files_total" help:"log files deleted"`
-	Forced       int64 `metric:"retention_forced_files_total" help:"log files deleted before fileReservedTime because the disk was nearly full"`
-	Bytes        int64 // freed
-	PendingBytes int64 `metric:"retention_pending_bytes" help:"bytes deleted from the log but not yet freed because readers may still map them"`
-	QueueFiles   int64 `metric:"retention_queue_files_total" help:"queue files deleted"`
-	UsedPercent  int   // of the fuller partition; -1 if unknown
-	// Holds keep log files from being deleted. They are as of the last pass, oldest first and at
-	// most holdsMax. The slice is shared.
+	Passes          int64
+	Files           int64 `metric:"retention_log_files_total" help:"log files deleted"`
+	Forced          int64 `metric:"retention_forced_files_total" help:"log files deleted before fileReservedTime because the disk was nearly full"`
+	Bytes           int64 // freed
+	PendingBytes    int64 `metric:"retention_pending_bytes" help:"bytes deleted from the log but not yet freed because readers may still map them"`
+	MovedBytes      int64 `metric:"retention_moved_bytes" help:"size of the files with owed messages that were moved out of the log"`
+	MovedBytesTotal int64 `metric:"retention_moved_bytes_total" help:"bytes of owed messages that were moved out of the log"`
+	QueueFiles      int64 `metric:"retention_queue_files_total" help:"queue files deleted"`
+	UsedPercent     int   // of the fuller partition; -1 if unknown
+	// Holds are the owed messages outside the newest file, as of the last pass: largest first and
+	// at most holdsMax. The slice is shared.
 	Holds []Hold
 
 	LostDelayed int64 `metric:"retention_lost_delayed_total" help:"pending delayed messages and consumer retries that the disk limit deleted"`
@@ -495,9 +390,18 @@ func (s *Store) Retention() RetentionStats {
 	n := &s.cleaner.counts
 	return RetentionStats{Passes: n.passes.Load(), Files: n.files.Load(), Forced: n.forced.Load(), Bytes: n.bytes.Load(),
 		PendingBytes: s.cleaner.pending.Load(), QueueFiles: n.queueFiles.Load(), UsedPercent: int(s.usedPct.Load()),
+		MovedBytes: s.moved.Bytes(), MovedBytesTotal: n.movedBytes.Load(),
 		Holds:       s.cleaner.owed.Load().holds,
 		LostDelayed: n.lost[BacklogDelayed].Load(), LostHalf: n.lost[BacklogHalf].Load(), LostPopped: n.lost[BacklogPopped].Load()}
 }
+
+// GivesUpExpired reports whether the disk was so full at the last pass that retention may delete
+// expired messages which a group has not consumed.
+func (s *Store) GivesUpExpired() bool { return s.cleaner.owed.Load().givesUpExpired }
+
+// HasGivenUpUnread reports whether the present pass of retention has deleted messages that a group
+// was owed. It is for the function of OnTrim.
+func (s *Store) HasGivenUpUnread() bool { return s.cleaner.hasLostUnread.Load() }
 
 // ResumeRetention starts a pass now. A Tier calls it after an upload that UploadNow has asked for.
 func (s *Store) ResumeRetention() { s.cleaner.requestPass() }

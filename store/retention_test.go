@@ -37,7 +37,7 @@ func newAged(t *testing.T, change ...func(*base.Settings)) *aged {
 	a.now.Store(time.Date(2026, 3, 1, 12, 0, 0, 0, time.Local).UnixMilli())
 	a.fsys.SetClock(func() time.Time { return time.UnixMilli(a.now.Load()) })
 	a.set = storetest.Settings("/s", change...)
-	a.set.Retention = base.Retention{Keep: 72 * time.Hour, Batch: 10, Forced: true, UsedPct: 75}
+	a.set.Retention = base.Retention{Keep: 72 * time.Hour, Batch: 10, Forcing: base.ForceAlways, UsedPct: 75}
 	a.set.Retention.Hours[4] = true
 	for _, c := range change {
 		c(&a.set)
@@ -296,7 +296,7 @@ func TestForcedCleaning(t *testing.T) {
 	a.pass(0)
 	a.expect("the last file stays", 7, 7)
 
-	a = newAged(t, func(s *base.Settings) { s.Retention.Forced = false })
+	a = newAged(t, func(s *base.Settings) { s.Retention.Forcing = base.ForceNever })
 	a.fill(8)
 	a.diskAt(95)
 	a.pass(0)
@@ -597,26 +597,6 @@ func TestEmptyLogKeepsStartOffset(t *testing.T) {
 	}
 	if m := send(t, a.s, q, "new"); m.PhyOffset != begin || m.QueueOffset != first {
 		t.Errorf("the next message lies at %d with offset %d", m.PhyOffset, m.QueueOffset)
-	}
-}
-
-// A consumer decides for how long a message stays popped, and one that has gone leaves an ordered
-// message popped for ever.
-func TestPoppedMessageHoldsTheLogForALimitedTime(t *testing.T) {
-	for kind, first := range map[BacklogKind]int64{BacklogPopped: 2, BacklogDelayed: 0} {
-		a := newAged(t)
-		a.fill(3)
-		a.s.RetainBacklogs(func(yield func(Backlog) bool) {
-			cannotCopy := func(_, _ message.QueueOffset) error { return ErrDiskFull }
-			yield(Backlog{Kind: kind, Queue: a.s.Queue("T", 0), CopyForward: cannotCopy})
-		})
-		a.pass(88 * time.Hour) // 04:00
-		a.expect(kind.String()+", just expired", 0, 2)
-		a.pass(24 * time.Hour)
-		a.expect(kind.String()+", a day later", first, 2)
-		if lost := a.s.Retention().LostPopped; (lost > 0) != (first > 0) {
-			t.Errorf("%s: %d popped messages count as lost", kind, lost)
-		}
 	}
 }
 

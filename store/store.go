@@ -23,6 +23,7 @@ import (
 	"peregrine/store/kv"
 	"peregrine/store/kvqueue"
 	"peregrine/store/migrate/takeover"
+	"peregrine/store/moved"
 	"peregrine/store/recovery"
 )
 
@@ -38,6 +39,7 @@ type Store struct {
 	dir     *datadir.Dir
 	log     *CommitLog
 	queues  *consumequeue.Table
+	moved   *moved.Store
 	index   *Index // nil if disabled
 	batches *batchqueue.Exporter
 	cleaner *cleaner
@@ -101,6 +103,9 @@ func open(
 	if err == nil {
 		s.report, err = recovery.Run(env, dir, s.log, s.queues, progress)
 	}
+	if err == nil {
+		err = s.openMoved()
+	}
 	if err != nil {
 		s.release()
 		return nil, err
@@ -108,6 +113,7 @@ func open(
 	s.dir.Losses.Save()
 	s.queues.SetHoles(s.HolesFrom(0))
 	s.OnDelete(s.batches.Remove)
+	s.OnDelete(s.forgetMoved)
 	s.restored = dir.Layout.Restored
 	s.resumeReplica()
 	if err := s.openForks(); err != nil {
@@ -132,8 +138,7 @@ func open(
 	// Release the layout. It is out of date from here on, and takes much memory if there are many
 	// queues.
 	dir.Layout = nil
-	s.cleaner = &cleaner{s: s, wake: loop.NewSignal(), trimmed: s.log.MinPhy(), leftovers: true}
-	s.cleaner.owed.Store(&owed{})
+	s.cleaner = newCleaner(s)
 	// A fast producer can cross both limits of a small disk between two ticks.
 	s.log.NeedsSpace = s.cleaner.makeSpace
 	s.log.Prime()

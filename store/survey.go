@@ -55,8 +55,8 @@ func (s Survey) ReadAt(b []byte, phy message.PhyOffset) (int, error) {
 	return 0, ErrOutOfRange
 }
 
-// BytesHeldBy returns the size of the log files that retention would keep for a consumer at an
-// offset of a queue. The newest file does not count, since it is kept anyway.
+// BytesHeldBy returns the size of the log files from a consumer's offset in a queue on, which
+// bounds the size of its backlog. The newest file does not count, since it is kept anyway.
 func (s Survey) BytesHeldBy(topic string, id message.QueueID, offset message.QueueOffset) int64 {
 	for _, f := range s.queueFiles[queueName{topic, id}] {
 		// Units are in the order of the log, and are followed by zeros. Find the first unit at or

@@ -97,13 +97,16 @@ func (s *Store) obsoleteTombstones() func(string, datadir.Tombstone) bool {
 	// offset is then already known to its service, and keeps its tombstone.
 	passed := min(s.DurableMinPhy(), s.tombstonesKnown())
 	awaited := s.awaited.all()
+	hasMovedDeferred := slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Moved().End > 0 })
 	return func(topic string, old datadir.Tombstone) bool {
 		if datadir.IsTakeoverEntry(topic) {
 			// The entries of a takeover must all be dropped at the same time, so no service is
 			// asked about them. If only some were left, a topic that exists could count as deleted.
-			return old.At <= passed
+			return old.At <= passed && old.At <= s.moved.Start()
 		}
-		return old.At <= passed && !slices.ContainsFunc(awaited, func(has func(string) bool) bool { return has(topic) })
+		// The topics of moved delayed and half messages are not known.
+		mayBeMoved := old.At > s.moved.Start() && (hasMovedDeferred || s.moved.HasTopic(topic))
+		return old.At <= passed && !mayBeMoved && !slices.ContainsFunc(awaited, func(has func(string) bool) bool { return has(topic) })
 	}
 }
 

@@ -350,13 +350,13 @@ func TestRetentionOvertakesALevel(t *testing.T) {
 		synctest.Wait()
 		b.store.DeleteExpiredLog()
 		synctest.Wait()
-		if b.store.MinPhy() != 0 {
+		if first := b.store.Queue(message.ScheduleTopic, 3).First(); first != 0 {
 			t.Fatal("a pending message has expired")
 		}
 		disk.SetCapacity(1<<30, 900<<20)
 		time.Sleep(time.Minute)
 		disk.SetCapacity(0, 0)
-		if first := b.store.Queue(message.ScheduleTopic, 3).Min(); first != 1 {
+		if first := b.store.Queue(message.ScheduleTopic, 3).First(); first != 1 {
 			t.Fatalf("the queue begins at %d", first)
 		}
 		time.Sleep(2 * time.Hour)

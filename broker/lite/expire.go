@@ -121,9 +121,11 @@ func (s *Service) Expire(now message.Millis) error {
 	})
 }
 
-// DeleteEmpty deletes the lite topics whose messages have all left the log.
+// DeleteEmpty deletes the lite topics whose messages have all been deleted.
 func (s *Service) DeleteEmpty() error {
-	isEmpty := func(r queueRange) bool { return r.First == r.End || r.Newest < s.o.Store.DurableMinPhy() }
+	isEmpty := func(r queueRange) bool {
+		return r.First == r.End || (r.Newest < s.o.Store.DurableMinPhy() && !r.HasMoved)
+	}
 	return s.eachParent(func(parent *topics.Topic) error { return s.deleteWhere(parent.Name(), false, isEmpty) })
 }
 

@@ -2,12 +2,9 @@ package lite
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
-	"peregrine/broker/pop"
 	"peregrine/broker/tables/groups"
-	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/light"
@@ -17,7 +14,7 @@ import (
 // any ordered pop, one that is visible again does not keep the log.
 func (s *Service) backlogs(yield func(store.Backlog) bool) {
 	// Retention decides only about the oldest log file, and has to search every backlog that is
-	// listed. So list a lite topic only if it has a message in that file.
+	// listed. So list a lite topic only if it has a message in that file, or a moved message.
 	end := s.o.Store.MinPhy() + message.PhyOffset(s.o.Store.SegmentBytes())
 	var list []store.Backlog
 	s.eachGroup(func(g *group) {
@@ -25,8 +22,8 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 			if !ch.batch.blocks() {
 				continue
 			}
-			if s.o.Light.Oldest(ch.queue) < end {
-				list = ch.appendBacklog(list, s.o.Light.Virtual(s.o.Light.RangeOf(ch.queue)), false)
+			if r := s.o.Light.RangeOf(ch.queue); r.HasMoved || s.o.Light.Oldest(ch.queue) < end {
+				list = ch.appendBacklog(list, s.o.Light.Virtual(r), false)
 			}
 			if _, ok := ch.firstCopied(); ok {
 				list = ch.appendBacklog(list, s.o.Pops.CopyQueue(), true)
@@ -38,13 +35,7 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 
 // backlog is those deliveries of a batch that are copied, or those that are not, as they were when
 // it was listed.
-type backlog struct {
-	channel *channel
-	batch   *batch
-	by      account.ID
-	source  *store.Queue
-	held    deliveries
-}
+type backlog struct{ held deliveries }
 
 func (ch *channel) appendBacklog(list []store.Backlog, source *store.Queue, copied bool) []store.Backlog {
 	held := slices.DeleteFunc(slices.Clone(ch.batch.deliveries), func(d delivery) bool { return (d.copyEnd > 0) != copied })
@@ -52,9 +43,9 @@ func (ch *channel) appendBacklog(list []store.Backlog, source *store.Queue, copi
 		return list
 	}
 	first := slices.MinFunc(held, func(a, b delivery) int { return cmp.Compare(a.storedAt(), b.storedAt()) })
-	b := &backlog{channel: ch, batch: ch.batch, by: ch.batch.holder.Account, source: source, held: held}
+	b := &backlog{held}
 	return append(list,
-		store.Backlog{Kind: store.BacklogPopped, Queue: source, From: first.storedAt(), Count: b.count, CopyForward: b.copyForward})
+		store.Backlog{Kind: store.BacklogPopped, Queue: source, From: first.storedAt(), Count: b.count, Only: b.offsets})
 }
 
 // storedAt returns the offset of the copy, or else of the message itself.
@@ -74,32 +65,14 @@ func (b *backlog) count(from, to message.QueueOffset) (n int64) {
 	return n
 }
 
-// copyForward also copies what is not pending, since a batch is repeated as a whole.
-func (b *backlog) copyForward(from, to message.QueueOffset) error {
-	g := b.channel.group
+// offsets also returns what is not pending, since a batch is repeated as a whole.
+func (b *backlog) offsets(from, to message.QueueOffset) (offsets []message.QueueOffset) {
 	for _, d := range b.held {
-		if d.storedAt() < from || d.storedAt() >= to {
-			continue
+		if from <= d.storedAt() && d.storedAt() < to {
+			offsets = append(offsets, d.storedAt())
 		}
-		copyEnd, err := g.s.o.Pops.CopyLite(b.by, g.ref, g.parent, b.source, d.offset, pop.History{CopyEnd: d.copyEnd})
-		if err != nil {
-			return fmt.Errorf("copying unacknowledged messages of group %s, topic %s out of an expired commit log file: %w",
-				g.ref.Name(), g.parent.Name(), err)
-		}
-		b.noteCopy(d.offset, copyEnd)
 	}
-	return nil
-}
-
-// noteCopy records where a message has been copied. It has no effect if the channel has begun
-// another batch meanwhile. The new batch does not know the copy, so it keeps the log file.
-func (b *backlog) noteCopy(offset, copyEnd message.QueueOffset) {
-	s := b.channel.group.s
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if d := b.batch.deliveries.find(offset); d != nil {
-		d.copyEnd = copyEnd
-	}
+	return offsets
 }
 
 // firstCopied returns the first message that the group has yet to get past and that has a copy. The

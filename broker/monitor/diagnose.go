@@ -412,7 +412,7 @@ func (d *examination) checkUndeliverable() {
 func (d *examination) isUnfinished(m *diagnosis.Message) bool {
 	for i := range d.progress {
 		for _, q := range d.progress[i].Queues {
-			if q.queue != nil && q.queue.Topic() == m.Topic && int32(q.ID) == m.Queue {
+			if q.Queue != nil && q.Queue.Topic() == m.Topic && int32(q.ID) == m.Queue {
 				return int64(q.Committed) <= m.Offset
 			}
 		}

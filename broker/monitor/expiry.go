@@ -35,9 +35,9 @@ func (s *sampler) retention(p *Progress) (keep time.Duration, isFull bool) {
 	if s.o.Store.HasTier() && !p.isLite {
 		return s.o.Store.ReserveTime(p.Topic, time.Duration(cfg.TierReservedTime)*time.Hour), false
 	}
-	keep = time.Duration(min(cfg.FileReservedTime, keepHoursMax)) * time.Hour
+	keep = cfg.FileReserved()
 	keep = min(keep, s.o.Store.ReserveTime(p.Topic, keep))
-	if cfg.CleanFileForciblyEnable == "true" && s.next.at-s.next.forcedAt < forcedLately && s.logAge < keep {
+	if cfg.DeletesOwedMessages() && s.next.at-s.next.forcedAt < forcedLately && s.logAge < keep {
 		return s.logAge, true
 	}
 	return keep, false
@@ -46,9 +46,8 @@ func (s *sampler) retention(p *Progress) (keep time.Duration, isFull bool) {
 // isKept reports whether retention keeps the group's unconsumed messages beyond their time.
 func (s *sampler) isKept(p *Progress) bool {
 	cfg := s.Config()
-	isActive := s.o.Offsets.IsActive(p.Group, p.Topic, s.activeSince()) || s.HasMember(p.Group, p.Topic)
-	hasRoom := s.o.Store.Retention().UsedPercent <= cfg.DiskMaxUsedSpaceRatio || (s.o.Store.HasTier() && !p.isLite)
-	return cfg.CleanFileForciblyEnable != "true" && s.o.Store.ReserveTime(p.Topic, 0) == 0 && isActive && hasRoom
+	hasRoom := !s.o.Store.GivesUpExpired() || (s.o.Store.HasTier() && !p.isLite)
+	return !cfg.DeletesOwedMessages() && s.o.Store.ReserveTime(p.Topic, 0) == 0 && s.o.Progress.IsActive(p.Group, p.Topic) && hasRoom
 }
 
 // oldestUnread returns the group's oldest undelivered message in a topic if that message is close
@@ -104,11 +103,11 @@ func (m *Monitor) eachUnread(p *Progress, deadline time.Time, visit unreadVisito
 		if q.Delivered == q.End {
 			continue
 		}
-		stored, ok := t.at(position{q.queue, q.Delivered})
+		stored, ok := t.at(position{q.Queue, q.Delivered})
 		if !ok {
 			return false
 		}
-		visit(place{topic: q.queue.Topic(), id: q.ID}, q.Delivered, stored)
+		visit(place{topic: q.Queue.Topic(), id: q.ID}, q.Delivered, stored)
 	}
 	return true
 }

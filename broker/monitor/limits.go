@@ -79,8 +79,6 @@ const (
 	// forcedLately is the time after an early deletion of a log file during which the full disk,
 	// and not the setting, is taken to limit the retention.
 	forcedLately message.Millis = 3600_000
-	// keepHoursMax caps a retention time so that it cannot overflow a time.Duration.
-	keepHoursMax = 1 << 21
 
 	findingsPerCauseMax = 5
 	subscriptionsMax    = 100

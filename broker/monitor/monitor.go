@@ -7,7 +7,6 @@
 //
 // One view is the diagnosis of a group, in diagnose.go, traffic.go, stalls.go and expiry.go. It
 // must know how long a condition has lasted, so a master keeps a short history; see history.go.
-// Another view, in owed.go, tells retention what the active groups have not consumed.
 //
 // Most of its tests are broker/tests/services/monitor*_test.go.
 package monitor
@@ -23,6 +22,7 @@ import (
 	"peregrine/broker/delay"
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
+	"peregrine/broker/progress"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
@@ -40,22 +40,23 @@ import (
 
 // Options are the parts of the broker. All are required.
 type Options struct {
-	Config  *config.Live
-	FS      sysio.FS
-	Store   *store.Store
-	Topics  *topics.Table
-	Groups  *groups.Table
-	Clients *clients.Registry
-	Offsets *offsets.Table
-	Pulled  *offsets.Positions
-	Pops    *pop.Service
-	Lite    *lite.Service
-	Delays  *delay.Service
-	Timers  *timer.Service
-	Stats   *stats.Table
-	Locks   *locks.Table
-	Quotas  *quota.Table
-	Ledgers *budget.Ledgers
+	Config   *config.Live
+	FS       sysio.FS
+	Store    *store.Store
+	Topics   *topics.Table
+	Groups   *groups.Table
+	Clients  *clients.Registry
+	Offsets  *offsets.Table
+	Progress *progress.Tracker
+	Pulled   *offsets.Positions
+	Pops     *pop.Service
+	Lite     *lite.Service
+	Delays   *delay.Service
+	Timers   *timer.Service
+	Stats    *stats.Table
+	Locks    *locks.Table
+	Quotas   *quota.Table
+	Ledgers  *budget.Ledgers
 
 	IsMaster func() bool
 	// Route returns the queues of a topic in the cluster, or none for a broker that is alone.

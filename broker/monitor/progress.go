@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/broker/lite"
+	"peregrine/broker/progress"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -19,7 +20,7 @@ type Progress struct {
 	Subscription
 	Ready    int64 // messages not yet delivered
 	InFlight int64 // delivered, but not yet committed or acknowledged
-	Queues   []QueueProgress
+	Queues   []progress.InQueue
 
 	// LagAge and ReadyAge are the ages of the oldest unconsumed and the oldest undelivered message,
 	// or 0 without one. They are valid if HasAges is set; see AddAges.
@@ -32,20 +33,6 @@ type Progress struct {
 
 // Lag returns the number of unconsumed messages.
 func (p *Progress) Lag() int64 { return p.Ready + p.InFlight }
-
-// QueueProgress holds a group's offsets in one queue.
-type QueueProgress struct {
-	ID                        message.QueueID
-	Committed, Delivered, End message.QueueOffset
-	InFlight                  int64 // below Delivered-Committed if POP has acknowledged out of order
-	// HasOffset is set if the group has committed an offset in this queue.
-	HasOffset bool
-
-	queue *store.Queue // nil if it was never written
-}
-
-// Lag returns the number of unconsumed messages.
-func (q QueueProgress) Lag() int64 { return int64(q.End-q.Delivered) + q.InFlight }
 
 // Progress returns the progress of the subscriptions that match, sorted by group and topic, and the
 // number of those that it left out because of a limit. match may be nil. Groups without members are
@@ -98,7 +85,7 @@ func (m *Monitor) Progress(match func(Subscription) bool) (list []Progress, left
 func (m *Monitor) addQueues(p *Progress, topic *topics.Topic) (visited int) {
 	count := min(topic.Config().ReadQueueNums, topics.QueueNumsMax)
 	for id := range message.QueueID(count) {
-		q := m.QueueProgress(p.Group, topic, id)
+		q := m.o.Progress.InQueue(p.Group, topic, id)
 		if !q.HasOffset && q.Lag() == 0 {
 			continue
 		}
@@ -143,81 +130,6 @@ func (m *Monitor) liteProgress(match func(Subscription) bool) (list []Progress, 
 			InFlight: int64(sum.Delivered - sum.Committed), isLite: true, unattended: unattended})
 	}
 	return list, leftOut
-}
-
-// QueueProgress returns a group's progress in one queue. Committed is the first message that it has
-// yet to consume, and Committed <= Delivered <= End. Every report of lag comes from here.
-func (m *Monitor) QueueProgress(group string, topic *topics.Topic, id message.QueueID) QueueProgress {
-	p := m.RecordedProgress(group, topic, id)
-	if p.queue == nil {
-		return QueueProgress{ID: id, HasOffset: p.HasOffset}
-	}
-
-	if !p.HasOffset {
-		p.Committed = m.startWithoutOffset(group, topic, p)
-	}
-	// What retention has deleted will not be delivered.
-	p.Committed = min(max(p.Committed, p.queue.First()), p.End)
-	p.Delivered = min(max(p.Delivered, p.Committed), p.End)
-	p.InFlight = min(p.InFlight, int64(p.Delivered-p.Committed))
-	return p
-}
-
-// startWithoutOffset returns from where the lag counts in a queue in which a group has committed
-// nothing.
-func (m *Monitor) startWithoutOffset(group string, topic *topics.Topic, q QueueProgress) message.QueueOffset {
-	// If the queue was added after the group began to consume the topic, the group reads it from
-	// its first message.
-	if m.o.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), q.ID) {
-		return q.queue.First()
-	}
-	// If a client has pulled, count from the offset at which it began. A client that is stuck on
-	// its first message never commits, and its lag must still show.
-	if start, hasPulled := m.o.Pulled.Start([]byte(group), topic.NameBytes(), q.ID); hasPulled {
-		return start
-	}
-	// A member subscribes, but has not pulled since this broker started. It may be stuck with a
-	// full buffer, so the offset at which it began is unknown. Count from the first message: a lag
-	// that is too high is better than no lag.
-	if subscribes, online := m.o.Clients.Subscribes(group, topic.Name()); online && subscribes {
-		return q.queue.First()
-	}
-	// No member subscribes. The next client chooses where to start, and by default it skips the
-	// existing messages, so there is no lag.
-	return q.End
-}
-
-// RecordedProgress returns the offsets exactly as the tables have them, with 0 for a missing
-// offset. They may lie outside the queue. mqadmin shows these offsets
-// (AdminBrokerProcessor.getConsumeStats).
-func (m *Monitor) RecordedProgress(group string, topic *topics.Topic, id message.QueueID) QueueProgress {
-	p := QueueProgress{ID: id, queue: m.o.Store.LookupQueue(topic.NameBytes(), id)}
-	p.Committed, p.HasOffset = m.o.Offsets.Query([]byte(group), topic.NameBytes(), id)
-	p.Delivered = p.Committed
-	// A group that has caught up is the usual case. Return early, to avoid POP's lock, which can be
-	// held during a read of messages.
-	if p.queue == nil || p.Committed == p.queue.Max() {
-		return p.withEnd()
-	}
-
-	if next, inFlight, popped := m.o.Pops.Progress(group, topic.Name(), id); popped {
-		p.Delivered = next
-		p.InFlight = int64(inFlight)
-		return p.withEnd()
-	}
-	pulled, _ := m.o.Pulled.Query([]byte(group), topic.NameBytes(), id)
-	p.Delivered = max(pulled, p.Committed)
-	p.InFlight = int64(p.Delivered - p.Committed)
-	return p.withEnd()
-}
-
-// withEnd sets End to the present end of the queue. It must be called after the other offsets were
-// read. Otherwise a busy consumer could advance in between, and seem to be past the end.
-func (q QueueProgress) withEnd() QueueProgress {
-	if q.queue != nil {
-		q.End = q.queue.Max()
-	}
-	return q
 }
 
 // AddAges sets LagAge and ReadyAge in as many elements of list as agesTime allows, and returns the
@@ -266,7 +178,7 @@ func (t *storeTimes) setAges(p *Progress, now message.Millis) bool {
 			if offset == q.End {
 				continue
 			}
-			stored, ok := t.at(position{q.queue, offset})
+			stored, ok := t.at(position{q.Queue, offset})
 			if !ok {
 				return false
 			}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"peregrine/broker/internal/brokertest"
+	"peregrine/broker/progress"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/store"
@@ -17,7 +18,7 @@ func TestAgesAfterTheDeadlineComeOnlyFromTheCache(t *testing.T) {
 	parts.Engine.Gate().Appended(parts.Store.Append([]store.Message{record, record}))
 	parts.WaitDispatched(t)
 	at := func(offset message.QueueOffset) *Progress {
-		return &Progress{Queues: []QueueProgress{{Committed: offset, Delivered: 2, End: 2, queue: q}}}
+		return &Progress{Queues: []progress.InQueue{{Committed: offset, Delivered: 2, End: 2, Queue: q}}}
 	}
 	stored, _ := q.StoreTimeAt(0)
 	times := storeTimes{deadline: time.Now().Add(time.Hour)}

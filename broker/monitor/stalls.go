@@ -58,10 +58,10 @@ func (m *Monitor) holdingsOf(g *observed, p *Progress) (h holdings) {
 		return h
 	}
 	for _, q := range p.Queues {
-		if q.Lag() == 0 || q.queue == nil {
+		if q.Lag() == 0 || q.Queue == nil {
 			continue
 		}
-		first := head{place: place{topic: q.queue.Topic(), id: q.ID}, queue: q.queue, offset: q.Committed, end: q.Delivered,
+		first := head{place: place{topic: q.Queue.Topic(), id: q.ID}, queue: q.Queue, offset: q.Committed, end: q.Delivered,
 			behind: q.Lag() - 1, own: q.InFlight}
 		popped, isPopped := m.o.Pops.Holding(p.Group, first.topic, q.ID)
 		if !isPopped {

@@ -89,10 +89,10 @@ func (sub *subscription) log(entries []entry) error {
 	w.record[0] = store.Message{Record: message.Record{Topic: logTopic, Body: w.body, BodyCRC: message.BodyCRC(w.body),
 		BornHost: sub.s.o.Host}}
 
-	// Three kinds of record are urgent, which means that they may be appended even on a full disk.
+	// Two kinds of record are urgent, which means that they may be appended even on a full disk.
 	// The first is opDrop: a slave learns of changes only from the log, and would otherwise bring a
-	// deleted group back. See copyRound for opCopy, and noteUnlogged for acksMissing.
-	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0].op == opCopy || entries[0] == acksMissing)
+	// deleted group back. See noteUnlogged for acksMissing.
+	w.record[0].Urgent = len(entries) > 0 && (entries[0].op == opDrop || entries[0] == acksMissing)
 	if !w.record[0].Urgent {
 		w.record[0].Account, w.record[0].Purpose = sub.payerOf(entries)
 	}

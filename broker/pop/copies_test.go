@@ -30,7 +30,7 @@ func TestPoppedMessagesOutliveTheirFile(t *testing.T) {
 				f.put(0, "a", "b", "c")
 				handles := f.pop("a b c", order, func(r *Request) { r.Invisible = 30 * 24 * time.Hour })
 				f.expireLog()
-				f.expireLog() // with the first copies
+				f.expireLog()
 				_, err := f.Store.CleanExpiredQueues(f.Topics.IsSystem)
 				f.must(err)
 				f = f.reopen(f.Disk.PowerCut(rand.New(rand.NewPCG(1, 2)))) // from the log

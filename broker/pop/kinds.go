@@ -72,25 +72,6 @@ func compactedAway(source *store.Queue) bool {
 	return source != nil && source.Compacted() != nil && !source.Gone()
 }
 
-// afterLastGap returns the offset at which a group continues in a compacted queue: next, or the
-// first message in the log if next is in a gap after the end of the compaction files. Such a gap is
-// of messages that expired while compaction was off. If no message follows it, the queue would
-// otherwise seem to have work for ever, and a held pop would search without end.
-func afterLastGap(source *store.Queue, next message.QueueOffset) message.QueueOffset {
-	copied := source.Compacted()
-	if copied == nil || source.Tier() != nil {
-		return next
-	}
-	// Read the start of the queue before the end of the compacted copy. In the other order,
-	// compaction and then retention could advance between the two reads, and messages that have
-	// just been copied would be skipped.
-	first := source.Min()
-	if _, end := copied.Bounds(); next < end {
-		return next
-	}
-	return max(next, first)
-}
-
 // startsInMemory reports whether the first message that the queue has ever had is still recent
 // enough to be in the page cache. It asks for the unit in the log, because that of a compacted
 // queue may point elsewhere and would say nothing about the message's age.

@@ -58,11 +58,6 @@ const (
 	// together.
 	prefetchedRetriesMax = 256
 
-	// urgentCopyBytesMax is how much of one expired file is copied even on a full disk. It fits a
-	// message of the default maxMessageSize, and leaves most of the store's room for urgent
-	// records.
-	urgentCopyBytesMax = 5 << 20
-
 	// These convert the cost of reading a record into queue units, in which a pop's work is limited
 	// (scanUnitsMax). A record counts as recordUnits, plus one for each recordUnitBytes of its size
 	// and of the filter's cost.

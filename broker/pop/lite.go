@@ -128,26 +128,14 @@ func (t *Taker) Found() { t.found = true }
 type History struct {
 	Count int32 // those that count as attempts
 	Acked bool  // it is repeated only to follow an earlier message
-	// CopyEnd is the offset after the message's copy in CopyQueue, as CopyLite last returned it. It
-	// is 0 if the message has not been copied out of an expiring log file.
+	// CopyEnd is the offset after the message's copy in CopyQueue, or 0 if it has none; see
+	// copies.go.
 	CopyEnd message.QueueOffset
 }
 
 // deliveryAt returns a delivery through which the message or its copy can be read.
 func (h History) deliveryAt(source *store.Queue, offset message.QueueOffset) *delivery {
 	return &delivery{queue: &queue{source: source}, offset: offset, copyEnd: h.CopyEnd}
-}
-
-// CopyLite copies a delivered message to CopyQueue, and returns the offset after the copy. It is
-// for store.Backlog.CopyForward.
-func (s *Service) CopyLite(
-	by account.ID, group *groups.Group, parent *topics.Topic, source *store.Queue, offset message.QueueOffset, history History,
-) (copyEnd message.QueueOffset, _ error) {
-	m, err := s.unregistered(by, group, parent).appendCopy(new(store.MessageReader), history.deliveryAt(source, offset))
-	if err != nil {
-		return 0, err
-	}
-	return m.QueueOffset + 1, nil
 }
 
 // Take reads source from an offset on, until Done. The caller completes the handles of list, which
@@ -172,6 +160,9 @@ func (t *Taker) Take(
 		if got == missing && !u.Hidden() {
 			lost++
 		}
+	}
+	if len(p.res.Messages) == before {
+		first = source.AfterLastGap(first)
 	}
 	return p.res.Messages[before:], first, lost
 }

@@ -140,7 +140,6 @@ type Service struct {
 	heldCounts tenantShares // of maxPopPollingSize
 	superseded recentSet
 	orphans    orphans
-	urgent     urgentCopies
 	// boot identifies the present boot of the machine; see RecipientOf.
 	boot      string
 	scratches *sync.Pool

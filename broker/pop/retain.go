@@ -29,8 +29,8 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 }
 
 // FirstWaiting returns the first message of a queue that waits there for a group, given the group's
-// committed offset. It leaves out the unordered deliveries, which backlogs lists: those can be
-// copied out of retention's way, while a waiting message holds its log file.
+// committed offset. It leaves out the unordered deliveries, which backlogs lists one by one,
+// while all messages after a waiting message are owed too.
 func (s *Service) FirstWaiting(group, name string, id message.QueueID, committed message.QueueOffset) message.QueueOffset {
 	topic, retry := wire.PopBaseTopic(group, name)
 	sub := s.registry.find(subKey{group, topic})
@@ -127,11 +127,7 @@ func (b backlog) appendTo(list []store.Backlog, listed store.Backlog) []store.Ba
 	// delivery.
 	listed.From = max(first, listed.Queue.First())
 	listed.Count = b.count
-	// Only a master, whose subscriptions are in the service's registry, makes copies. A slave gets
-	// the master's copies with the log.
-	if b.sub.registry == b.sub.s.registry {
-		listed.CopyForward = b.copyForward
-	}
+	listed.Only = b.offsets
 	return append(list, listed)
 }
 
@@ -144,4 +140,19 @@ func (b backlog) count(from, to message.QueueOffset) (n int64) {
 		}
 	})
 	return n
+}
+
+// offsets returns where the deliveries of b are stored, within [from, to). It takes the
+// subscription's mu.
+func (b backlog) offsets(from, to message.QueueOffset) (offsets []message.QueueOffset) {
+	b.sub.visit(func(*subscription) {
+		// Include the deliveries that each leaves out. They may have begun to wait in place only
+		// after retention has listed the unconsumed messages.
+		for d := range b.queue.each {
+			if d.isCopied() == b.copied && from <= d.storedAt() && d.storedAt() < to {
+				offsets = append(offsets, d.storedAt())
+			}
+		}
+	})
+	return offsets
 }

@@ -491,7 +491,7 @@ func (p *search) readNew(q *queue) (err *wire.Error) {
 	if cause := c.Err(); cause != nil && !errors.Is(cause, store.ErrOutOfRange) {
 		p.leave(cause)
 	} else {
-		next = afterLastGap(q.source, next)
+		next = q.source.AfterLastGap(next)
 	}
 	p.res.Rest += int64(max(0, q.source.Max()-next))
 

@@ -20,10 +20,8 @@ const (
 	// indexLagMax is the lag in bytes up to which the index counts as complete, as for a query.
 	indexLagMax = 16 << 20
 
-	// An unhandled dead letter is copied forward for deadLetterLife. The copies of one log file
-	// take at most one part in deadLetterShare of its size, so that its deletion frees space.
-	deadLetterLife  = 30 * 24 * time.Hour
-	deadLetterShare = 8
+	// deadLetterLife is for how long an unhandled dead letter is kept.
+	deadLetterLife = 30 * 24 * time.Hour
 
 	// countTime bounds the count of scheduled retries, which reads all delayed messages.
 	countTime = 250 * time.Millisecond

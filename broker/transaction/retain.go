@@ -21,17 +21,42 @@ func (s *Service) backlogs(yield func(store.Backlog) bool) {
 	// message. While the tier is switched off, that would hide the open transactions whose half
 	// messages are only in the tier.
 	from, _ := s.o.Progress.Query(groupBytes, halfTopic, 0)
-	if !yield(store.Backlog{Kind: store.BacklogHalf, Queue: halves, From: min(max(from, 0), halves.Max()), Count: s.countOpen}) {
+	from = min(max(from, 0), halves.Max())
+
+	// A half message in the log needs nothing once it has ended. But a moved half message, or one
+	// in the tier, needs the op message that ends it until the progress has passed it. Otherwise
+	// its transaction would look open again after a restart.
+	isInLog := from >= max(halves.Min(), halves.Moved().End)
+	if isInLog {
+		from = s.firstOpen(from, halves.Max())
+	}
+	if from == halves.Max() || !yield(store.Backlog{Kind: store.BacklogHalf, Queue: halves, From: from, Count: s.countOpen}) {
 		return
 	}
-
-	// The op messages must be kept too. The log never deletes an op message before the half
-	// messages that it names, since those are older. But the tier could, and a transaction that has
-	// ended, but that the progress has not passed yet, would then look open again.
-	if ops := s.o.Store.LookupQueue(opTopic, 0); ops != nil {
-		none := func(_, _ message.QueueOffset) int64 { return 0 }
-		yield(store.Backlog{Kind: store.BacklogHalf, Queue: ops, From: s.progressOf(opTopic, ops), Count: none})
+	ops := s.o.Store.LookupQueue(opTopic, 0)
+	if ops == nil {
+		return
 	}
+	opsFrom := s.progressOf(opTopic, ops)
+	if first, err := halves.LogUnitAt(from); isInLog && err == nil {
+		// An op message follows the half messages that it names.
+		after, _ := ops.SearchNearEnd(ops.Min(), ops.Max(), first.Phy) // after an error, all are kept
+		opsFrom = max(opsFrom, after)
+	}
+	none := func(_, _ message.QueueOffset) int64 { return 0 }
+	yield(store.Backlog{Kind: store.BacklogHalf, Queue: ops, From: opsFrom, Count: none})
+}
+
+// firstOpen returns the first open half message in [from, to), or to.
+func (s *Service) firstOpen(from, to message.QueueOffset) message.QueueOffset {
+	s.ledger.mu.Lock()
+	defer s.ledger.mu.Unlock()
+	for from = max(from, s.ledger.floor); from < to; from += 64 - from%64 {
+		if open := ^s.ledger.closed[from/64] >> (from % 64); open != 0 {
+			return min(from+message.QueueOffset(bits.TrailingZeros64(open)), to)
+		}
+	}
+	return to
 }
 
 // countOpen returns the number of open half messages in [from, to). A slave knows only the
@@ -52,8 +77,8 @@ func (s *Service) countOpen(from, to message.QueueOffset) (n int64) {
 // entry is in the log, a committed message is the only evidence of its decision.
 //
 // If the entries cannot be written, the usual cause is a full disk, and only a deletion ends that.
-// So only those committed messages are retained, and only with a tier. Without one, their half
-// messages leave the log first and cannot be committed again.
+// So only those committed messages are retained, and only if their half messages can outlive them,
+// in a tier or moved. Otherwise the half messages go first and cannot be committed again.
 func (s *Service) recordCommits() message.PhyOffset {
 	if s.recovering.Load() {
 		return 0 // the commits of the last run have not been searched for yet
@@ -61,7 +86,8 @@ func (s *Service) recordCommits() message.PhyOffset {
 
 	s.ledger.awaitDecision()
 	firstCommit, err := s.flushOpsOrRetain()
-	if firstCommit == 0 || !s.o.Store.HasTier() {
+	halves := s.o.Store.LookupQueue(halfTopic, 0)
+	if mayOutlive := s.o.Store.HasTier() || (halves != nil && halves.Moved().End > 0); firstCommit == 0 || !mayOutlive {
 		return noOffset
 	}
 	s.o.Logger.Warn("op messages are not written; retention keeps the committed messages", "position", firstCommit, "err", err)

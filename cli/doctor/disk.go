@@ -17,6 +17,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/store"
 	"peregrine/store/compaction"
+	"peregrine/store/moved"
 )
 
 const (
@@ -91,7 +92,20 @@ func (d *doctor) checkStore() (fileBytes int64) {
 	if survey.LogBytes > survey.FileBytes {
 		d.checkHolds(survey)
 	}
+	d.checkMoved()
 	return survey.FileBytes
+}
+
+// checkMoved warns an operator who wants to give the store back to Apache RocketMQ.
+func (d *doctor) checkMoved() {
+	const check = "going back"
+	bytes, err := moved.BytesIn(d.fs, d.cfg.StorePathRootDir)
+	if err != nil {
+		d.add(check, fail, err.Error(), "check the directory's permissions")
+	} else if bytes > 0 {
+		d.add(check, warn, diagnosis.Bytes(bytes)+" of owed messages were moved out of the log, and Apache RocketMQ would not deliver them",
+			`none needed unless you go back to Apache RocketMQ; then consume them first, and see them with "peregrine dump moved"`)
+	}
 }
 
 // checkStart estimates how long a takeover or a start that reads the whole log takes. It assumes
@@ -163,7 +177,7 @@ func (d *doctor) checkDisks(fileBytes int64) {
 			d.add(check, warn, state+"; new log files go to the other directories", "free some space")
 		case reject < 0:
 			d.add(check, fail, state+"; sends would be rejected", "free "+diagnosis.Bytes(-reject)+", or raise diskSpaceWarningLevelRatio")
-		case force < low && d.cfg.CleanFileForciblyEnable == "true":
+		case force < low && d.cfg.DeletesOwedMessages():
 			d.add(check, warn, state+"; unexpired messages would be deleted after "+diagnosis.Bytes(max(force, 0))+" more",
 				"free some space, raise diskSpaceCleanForciblyRatio or remove cleanFileForciblyEnable=true")
 		case reject < low:
@@ -171,9 +185,9 @@ func (d *doctor) checkDisks(fileBytes int64) {
 		case i < len(logs) && u.Total > 0 && fileBytes > u.Total/3:
 			d.add(check, warn, state+"; a log file takes "+diagnosis.Bytes(fileBytes)+", and retention cannot delete the newest",
 				"use a larger disk, or a new store with a smaller mappedFileSizeCommitLog")
-		case d.cfg.CleanFileForciblyEnable == "auto":
+		case d.cfg.DeletesUnexpiredFiles() && !d.cfg.DeletesOwedMessages():
 			d.add(check, ok, state+"; a full disk deletes consumed messages early, and otherwise rejects sends", "")
-		case d.cfg.CleanFileForciblyEnable == "true":
+		case d.cfg.DeletesOwedMessages():
 			d.add(check, ok, state+"; a full disk deletes the oldest messages (cleanFileForciblyEnable=true)", "")
 		default:
 			d.add(check, ok, state+"; a full disk rejects sends (cleanFileForciblyEnable=false)", "")

@@ -96,7 +96,7 @@ func (d *doctor) tenantOpenings() []opening {
 			"set peregrine.repliesNeedUser=true once no broker of the cluster is Apache RocketMQ"},
 		{c.AutoCreateTopicEnable, "producers can create topics", "set autoCreateTopicEnable=false"},
 		{c.AutoCreateSubscriptionGroup, "consumers can create groups", "set autoCreateSubscriptionGroup=false"},
-		{c.CleanFileForciblyEnable == "true" && c.IsolatesTenants(), "a full disk deletes the unexpired messages of all users",
+		{c.DeletesOwedMessages() && c.IsolatesTenants(), "a full disk deletes the unexpired messages of all users",
 			"to keep unconsumed messages, remove cleanFileForciblyEnable=true"},
 	}
 }

@@ -31,8 +31,8 @@ func TestGroupsThatWouldHoldTheLogAreNamed(t *testing.T) {
 	settings := "--store " + root + " mappedFileSizeCommitLog=65536 mappedFileSizeConsumeQueue=4000 maxHashSlotNum=200 maxIndexNum=1000 " +
 		"maxMessageSize=1000"
 	got := run(t, settings)
-	expect(t, got, "groups warn the backlog of group behind would hold")
-	testutil.Equal(t, "groups that are named", strings.Count(got, "would hold"), 1)
+	expect(t, got, "groups warn the backlog of group behind would be kept")
+	testutil.Equal(t, "groups that are named", strings.Count(got, "would be kept"), 1)
 	got = run(t, settings+" cleanFileForciblyEnable=true")
-	testutil.Equal(t, "groups that are named with the rules of Apache", strings.Count(got, "would hold"), 0)
+	testutil.Equal(t, "groups that are named with the rules of Apache", strings.Count(got, "would be kept"), 0)
 }

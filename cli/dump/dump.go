@@ -29,6 +29,7 @@ The command is read-only unless you pass --repair --yes.
 
   peregrine dump                          summary
   peregrine dump commitlog                records
+  peregrine dump moved                    records that retention has moved out of the commit log
   peregrine dump consumequeue             ConsumeQueue entries (units)
   peregrine dump index                    index items
   peregrine dump checkpoint               checkpoint fields
@@ -83,7 +84,7 @@ func CommandOn(fsys sysio.FS) *cobra.Command {
 	return cmd
 }
 
-var parts = []string{"commitlog", "consumequeue", "index", "checkpoint", "config", "tier"}
+var parts = []string{"commitlog", "moved", "consumequeue", "index", "checkpoint", "config", "tier"}
 
 func (o *options) run(stdout, stderr io.Writer) error {
 	if o.part == "tier" {
@@ -118,6 +119,8 @@ func (o *options) run(stdout, stderr io.Writer) error {
 		}
 	case o.part == "commitlog":
 		err = dumpRecords(d, o, p)
+	case o.part == "moved":
+		err = dumpMoved(d, o, p)
 	case o.part == "consumequeue":
 		if err = dumpUnits(d, o, p); err == nil && !p.more {
 			err = dumpLightUnits(where, o, p)
@@ -176,7 +179,7 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 		case slices.Contains(parts, arg):
 			o.part = arg
 		default:
-			return fmt.Errorf("%q: expected commitlog, consumequeue, index, checkpoint, config, tier or key=value", arg)
+			return fmt.Errorf("%q: expected commitlog, moved, consumequeue, index, checkpoint, config, tier or key=value", arg)
 		}
 	}
 	filtered := o.topic != "" || o.queueSet || f.Changed("from") || f.Changed("count") || o.only
@@ -191,7 +194,7 @@ func (o *options) parseArgs(f *pflag.FlagSet) error {
 	case o.verify && (selectsLocalPart || filtered):
 		return errors.New("--verify checks the whole directory; leave out the part's name and the flags that select entries")
 	case filtered && takesNoFilter:
-		return errors.New("--topic, --queue, --from, --count and --offset need commitlog, consumequeue, index or config")
+		return errors.New("--topic, --queue, --from, --count and --offset need commitlog, moved, consumequeue, index or config")
 	case o.only && f.Changed("from"):
 		return errors.New("--from and --offset exclude each other")
 	case o.from < 0 || o.at < 0 || o.count < 0 || o.queue < 0:
@@ -348,9 +351,27 @@ func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 		}
 		return err
 	}
+	return d.Records(o.selection(), message.PhyOffset(o.from), o.recordTable(p))
+}
+
+func dumpMoved(d *inspect.Directory, o *options, p *printer) error {
+	if !o.only {
+		return d.MovedRecords(o.selection(), message.PhyOffset(o.from), o.recordTable(p))
+	}
+	return d.MovedRecords(o.selection(), message.PhyOffset(o.at), func(r inspect.Record) bool {
+		if r.Position == o.at {
+			o.shown++
+			p.fields(r)
+		}
+		return o.shown == 0
+	})
+}
+
+// recordTable begins a table of records, and returns the function that prints a row.
+func (o *options) recordTable(p *printer) func(inspect.Record) bool {
 	allowed := o.limited(p)
 	p.columns("log offset", "bytes", "topic", "queue", "offset", "type", "stored (UTC)", "body", "tags", "keys", "unique key", "problem")
-	return d.Records(o.selection(), message.PhyOffset(o.from), func(r inspect.Record) bool {
+	return func(r inspect.Record) bool {
 		if !allowed() {
 			return false
 		}
@@ -359,7 +380,7 @@ func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 		}
 		return p.row(r, r.Position, r.Size, r.Topic, r.Queue, r.Offset, r.Type, millis(r.StoreTime), r.BodyBytes,
 			r.Tags, r.Keys, r.UniqKey, r.Corruption)
-	})
+	}
 }
 
 func dumpUnits(d *inspect.Directory, o *options, p *printer) error {

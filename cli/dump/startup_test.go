@@ -41,7 +41,7 @@ func unusableDirectories(root string) map[string][]func() (args []string, err er
 			do(func() error { return put("config/rdb/000004.log", 10) }),
 			do(func() error { return put("consumequeue/000004.sst", 16) }),
 		},
-		"A newer release has written the data": {do(func() error { return os.WriteFile(at("peregrine.format"), []byte("2\n"), 0o644) })},
+		"A newer release has written the data": {do(func() error { return os.WriteFile(at("peregrine.format"), []byte("3\n"), 0o644) })},
 		"`peregrine.incomplete` exists":        {do(func() error { return put("peregrine.incomplete", 0) })},
 		"`rocksdbstore` has records": {
 			do(func() error { return errors.Join(mkdir("rocksdbstore"), put("rocksdbstore/000004.log", 10)) }),

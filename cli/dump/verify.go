@@ -1,6 +1,7 @@
 package dump
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 
@@ -26,17 +27,18 @@ func (o *options) open(where inspect.Options) (*inspect.Directory, error) {
 	return d, nil
 }
 
-// verifyAll checks the files and then the light queues. progress may be nil.
+// verifyAll checks the files, the light queues and the moved records. progress may be nil.
 func (o *options) verifyAll(
 	d *inspect.Directory, where inspect.Options, progress func(done, all int64), found func(inspect.Finding),
 ) (inspect.Report, error) {
 	report, err := d.Verify(inspect.VerifyOptions{Refused: o.startupError(where, d), Known: o.knownCorrupt(where),
 		LastRun: o.lastRun(d), Progress: progress, Found: found})
+	count := func(f inspect.Finding) {
+		found(f)
+		report.Findings++
+	}
 	if err == nil {
-		err = verifyLight(d, where, func(f inspect.Finding) {
-			found(f)
-			report.Findings++
-		})
+		err = errors.Join(verifyLight(d, where, count), d.VerifyMoved(count))
 	}
 	return report, err
 }

@@ -73,7 +73,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            The {{ $labels.kind }} messages{{ with $labels.group }} of {{ . }}{{ end }} hold {{ $value | humanize1024 }}B of the log on {{ $labels.instance }}.
+            The {{ $labels.kind }} messages{{ with $labels.group }} of {{ . }}{{ end }} hold {{ $value | humanize1024 }}B of the disk on {{ $labels.instance }}.
             Sends stop in {{ with printf "peregrine_retention_sends_stop_seconds{instance=%q,kind=%q,group=%q}" $labels.instance $labels.kind $labels.group | query }}{{ . | first | value | humanizeDuration }}{{ end }}.
 
       - alert: PeregrineLosesMessages

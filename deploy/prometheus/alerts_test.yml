@@ -58,7 +58,7 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, instance: b, group: billing, kind: unconsumed}
-            exp_annotations: {summary: "The unconsumed messages of billing hold 2GiB of the log on b. Sends stop in 2h 0m 0s."}
+            exp_annotations: {summary: "The unconsumed messages of billing hold 2GiB of the disk on b. Sends stop in 2h 0m 0s."}
 
   - interval: 1m
     input_series:

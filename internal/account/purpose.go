@@ -22,8 +22,6 @@ const (
 	Renewed
 	// Kept is a copy without which a popped message would be lost, such as a dead letter.
 	Kept
-	// KeptAgain is the copy of a popped message whose earlier copy has expired too.
-	KeptAgain
 	// Changed is an entry of the state log.
 	Changed
 )

@@ -56,6 +56,18 @@ const (
 // SyncFlushed reports whether a send is acknowledged only after its bytes are on the device.
 func (c *Config) SyncFlushed() bool { return c.FlushDiskType == SyncFlush }
 
+// DeletesUnexpiredFiles reports whether a nearly full disk deletes log files before their time.
+func (c *Config) DeletesUnexpiredFiles() bool { return c.CleanFileForciblyEnable != "false" }
+
+// DeletesOwedMessages reports whether retention follows the rules of Apache RocketMQ, and so keeps
+// no message for a consumer group.
+func (c *Config) DeletesOwedMessages() bool { return c.CleanFileForciblyEnable == "true" }
+
+// FileReserved returns fileReservedTime, capped so that it cannot overflow.
+func (c *Config) FileReserved() time.Duration {
+	return time.Duration(min(c.FileReservedTime, 1<<21)) * time.Hour
+}
+
 // BrokerAddr returns the broker's main listen address.
 func (c *Config) BrokerAddr() string {
 	return net.JoinHostPort(c.BindAddress, strconv.Itoa(c.ListenPort))

@@ -71,7 +71,7 @@ type StoreConfig struct {
 	DeleteFileBatchMax              int    `key:"deleteFileBatchMax" default:"10" range:"1..10000" reload:"yes" important:"yes" doc:"maximum files deleted per retention pass"`
 	DeleteCommitLogFilesInterval    int64  `key:"deleteCommitLogFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of log files"`
 	DeleteConsumeQueueFilesInterval int64  `key:"deleteConsumeQueueFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of ConsumeQueue files"`
-	DiskMaxUsedSpaceRatio           int    `key:"diskMaxUsedSpaceRatio" default:"75" unit:"%" clamp:"10..95" reload:"yes" doc:"disk usage above which expired files are deleted at any hour"`
+	DiskMaxUsedSpaceRatio           int    `key:"diskMaxUsedSpaceRatio" default:"auto" unit:"%" clamp:"10..95" reload:"yes" doc:"delete expired files at any hour above this; auto = 75, unless owed"`
 	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"auto" unit:"%" clamp:"30..100" reload:"yes" doc:"delete unexpired files above this; auto = 85 if < 8 GiB free"`
 	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"auto" unit:"%" clamp:"35..100" reload:"yes" doc:"reject sends above this usage; auto = 90 if < 4 GiB free"`
 

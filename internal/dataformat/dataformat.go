@@ -8,7 +8,6 @@ package dataformat
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -17,13 +16,22 @@ import (
 	"peregrine/internal/textfile"
 )
 
-// The versions that this release writes. It reads these and all lower versions.
-//
-// A backup, a tier and a replica's snapshot hold a store's data without its file of the version.
-// So raise their own versions together with Store, or an earlier release would accept that data.
+// The versions of a store. A store keeps the lowest version that its data allows, so that its user
+// can go back to an earlier release for as long as possible; see Raise.
 const (
-	Store      = 1
-	Controller = 1
+	First = 1
+	// MovedRecords has records that retention has moved out of the log. An earlier release would
+	// take those messages for expired.
+	MovedRecords = 2
+)
+
+// The highest versions that this release reads. It reads all lower versions too.
+//
+// A snapshot, and so a backup, has the version of its store. A tier has a version of its own, which
+// must be raised if an earlier release would misread the state files that the tier gets.
+const (
+	Store      = MovedRecords
+	Controller = First
 )
 
 // FileName is the file that has the version of its directory, as a decimal number. A directory
@@ -39,33 +47,45 @@ func Unknown(what string, found, known int) error {
 	return fmt.Errorf("%s has format version %d, but this release reads up to version %d: %w", what, found, known, ErrNewer)
 }
 
+// Read returns the version of a directory. It returns 0 if the directory has no file of the
+// version, which means First.
+func Read(fsys sysio.FS, dir string) (version int, _ error) {
+	path := filepath.Join(dir, FileName)
+	text, err := sysio.ReadFile(fsys, path)
+	if err != nil {
+		return 0, sysio.IgnoreMissing(err)
+	}
+	version, err = strconv.Atoi(strings.TrimSpace(string(textfile.Decode(text))))
+	if err != nil || version < First {
+		return 0, fmt.Errorf("%s holds %.20q instead of a format version; write the version of the release that ran last into it, "+
+			"from docs/reference/format-versions.md", path, text)
+	}
+	return version, nil
+}
+
 // Check fails unless dir is missing, or has at most the known version. what names the directory in
 // the error. Check only reads.
 func Check(fsys sysio.FS, dir, what string, known int) error {
-	path := filepath.Join(dir, FileName)
-	if _, err := fsys.Stat(path); err != nil {
+	if _, err := fsys.Stat(filepath.Join(dir, FileName)); err != nil {
 		return nil // if the directory cannot be searched, opening it reports that with a remedy
 	}
-	text, err := sysio.ReadFile(fsys, path)
-	if err != nil {
-		return err
-	}
-	found, err := strconv.Atoi(strings.TrimSpace(string(textfile.Decode(text))))
-	if err != nil || found < 1 {
-		return fmt.Errorf("%s holds %.20q instead of a format version; write the version of the release that ran last into it, "+
-			"from docs/reference/format-versions.md", path, text)
-	}
+	found, err := Read(fsys, dir)
 	if found > known {
 		return Unknown(what, found, known)
 	}
-	return nil
+	return err
 }
 
-// Record writes the version of a directory that Check has accepted, unless it has one.
-func Record(fsys sysio.FS, dir string, version int) error {
-	path := filepath.Join(dir, FileName)
-	if _, err := fsys.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+// Raise durably gives a directory at least this version, and never lowers it. Call it before the
+// first write of data that needs the version, and do not write that data after an error.
+func Raise(fsys sysio.FS, dir string, version int) error {
+	found, err := Read(fsys, dir)
+	switch {
+	case err != nil || found > version:
 		return err
+	case found == version:
+		// An earlier call may have renamed the file, and then have failed to sync the directory.
+		return fsys.SyncDir(dir)
 	}
-	return sysio.AtomicWriteFile(fsys, path, fmt.Appendln(nil, version), false)
+	return sysio.AtomicWriteFile(fsys, filepath.Join(dir, FileName), fmt.Appendln(nil, version), false)
 }

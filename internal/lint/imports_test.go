@@ -92,7 +92,7 @@ var trees = map[string]tree{
 		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
 		"datadir kv repair storetest",
-		"commitlog kv/pebbledb kvqueue migrate/takeover snapshot",
+		"commitlog kv/pebbledb kvqueue migrate/takeover moved snapshot",
 		"consumequeue index",
 		"backup batchqueue recovery",
 		".",
@@ -114,6 +114,7 @@ var trees = map[string]tree{
 		"idempotence timer",
 		"fetch pop produce internal/brokertest",
 		"front/frontend lite redelivery",
+		"progress",
 		"tables/deletion front/grpc monitor front/remoting/relay migrate/slavesync state/snapshots",
 		"tables/catalogsync",
 		"front/gateway front/remoting/processor",

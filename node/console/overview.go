@@ -99,7 +99,7 @@ var overviewView = view[overview]{"overview", func(l *local) part[overview] {
 	o.RemotingConnections = max(s.Network.Connections-int64(s.Gateway.GRPCConnections), 0)
 	o.GRPCConnections = s.Gateway.GRPCConnections
 	o.DiskUsedPercent = s.Retention.UsedPercent
-	if hold := s.Retention.OldestHold(); hold.NeedsAttention() {
+	if hold := s.Retention.NotableHold(); hold.NeedsAttention() {
 		o.Hold = monitor.Describe(hold)
 	}
 	o.Replication = replicationOf(&s.Replication)

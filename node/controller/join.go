@@ -102,7 +102,7 @@ func (c *Controller) prepareDir() (joined bool, err error) {
 		return false, err
 	}
 	// A failure is harmless, since a directory without a version has version 1.
-	_ = dataformat.Record(disk, root, dataformat.Controller)
+	_ = dataformat.Raise(disk, root, dataformat.First)
 	_, err = os.Stat(c.logPath())
 	return err == nil, sysio.IgnoreMissing(err)
 }

@@ -48,8 +48,8 @@ func (q *Queue) SetArchive(a Archive) { q.archive.Store(&a) }
 // hot: 0 allocs, no locks
 func (q *Queue) HasArchive() bool { return q.archive.Load() != nil }
 
-// First is the first offset that consumers can read. Without an archive, a tier and Expire it
-// equals Min.
+// First is the first offset that consumers can read. Without an archive, a tier, moved
+// records and Expire it equals Min.
 //
 // hot: 0 allocs, no locks
 func (q *Queue) First() message.QueueOffset {
@@ -59,39 +59,71 @@ func (q *Queue) First() message.QueueOffset {
 			return max(first, floor)
 		}
 	}
-	if t := q.Tier(); t != nil {
-		first, _ := t.Bounds()
-		return max(first, floor)
-	}
-	return max(q.Min(), floor)
+	return max(q.firstOutsideArchive(), floor)
 }
 
-// archiveOf returns the archive or else the tier if offset is below its end, and otherwise nil.
+// firstOutsideArchive returns the first offset that is in the log, in the tier or moved.
+//
+// hot: 0 allocs, no locks
+func (q *Queue) firstOutsideArchive() message.QueueOffset {
+	// Read the moved records last. A record is moved before Min passes it.
+	first := q.Min()
+	if t := q.Tier(); t != nil {
+		first, _ = t.Bounds()
+	}
+	if x := q.Moved(); x.End > 0 {
+		return min(first, x.First)
+	}
+	return first
+}
+
+// archiveOf returns what serves an offset in place of the log, or nil.
 func (q *Queue) archiveOf(offset message.QueueOffset) Archive {
 	if a := q.archive.Load(); a != nil {
 		if _, end := (*a).Bounds(); offset < end {
 			return *a
 		}
 	}
-	if t := q.Tier(); t != nil && offset < q.Min() {
+	if offset >= q.Min() {
+		return nil
+	}
+	return q.beforeLog()
+}
+
+// beforeLog returns what serves the records that have left the log, or nil.
+func (q *Queue) beforeLog() Archive {
+	if q.Moved().End > 0 {
+		return (*movedArchive)(q)
+	}
+	if t := q.Tier(); t != nil {
 		return t
 	}
 	return nil
 }
 
-// fillWithArchive is the read of Cursor.fill for a queue that has an archive or a tier.
+// fillWithArchive is the read of Cursor.fill for a queue that has records outside the log.
 func (c *Cursor) fillWithArchive(dst []format.Unit) {
-	first := max(c.first, c.q.Min())
-	switch a := c.q.archiveOf(c.first); {
-	case a == nil:
-		c.n, c.err = c.q.readBatch(dst, first, c.mode)
-	case c.mode == NonBlocking:
-		c.err = ErrWouldBlock
-	default:
-		first, c.n, c.err = a.Units(dst, c.first)
-	}
-	if c.err == nil {
+	for {
+		// Read Min before archiveOf does. If Min passed the offset in between, the cursor would
+		// skip records that have just left the log.
+		first := max(c.first, c.q.Min())
+		a := c.q.archiveOf(c.first)
+		switch {
+		case a == nil:
+			c.n, c.err = c.q.readBatch(dst, first, c.mode)
+		case c.mode == NonBlocking:
+			c.err = ErrWouldBlock
+		default:
+			first, c.n, c.err = a.Units(dst, c.first)
+		}
+		if c.err != nil {
+			return
+		}
+		hasOnlySkipped := a != nil && c.n == 0 && first > c.first
 		c.end += first - c.first
 		c.first = first
+		if !hasOnlySkipped {
+			return
+		}
 	}
 }

@@ -105,10 +105,14 @@ func (c *Cursor) fill() bool {
 		}
 		dst = dst[:readable]
 	}
-	if c.q.HasArchive() || c.q.Tier() != nil {
+	if c.q.HasArchive() || c.q.Tier() != nil || c.q.hasMoved() {
 		c.fillWithArchive(dst)
 	} else {
 		c.n, c.err = c.q.readBatch(dst, c.first, c.mode)
+	}
+	// Retention may have taken the offset out of the log during the read.
+	if c.err != nil && c.mode == Blocking && c.first < c.q.Min() && c.q.hasMoved() && errors.Is(c.err, base.ErrOutOfRange) {
+		c.fillWithArchive(dst)
 	}
 	return c.n > 0
 }

@@ -23,7 +23,7 @@ func (t *Table) Seal(queues []*Queue) (datadir.Tombstone, error) {
 func (t *Table) SealEmpty(queues []*Queue) (sealed []*Queue, err error) {
 	err = t.log.CloseSequencesIf(sequences(queues), func(i int) bool {
 		q := queues[i]
-		if q.Min() != q.Max() || q.Next() != q.Max() {
+		if q.Min() != q.Max() || q.Next() != q.Max() || q.hasMoved() {
 			return false
 		}
 		q.gone.Store(true)

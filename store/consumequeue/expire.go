@@ -10,9 +10,9 @@ import (
 // a light queue, ask Table.Expired.
 
 // Expire hides the messages before the first that was stored at or after t, provided that one of
-// them is in the log. If t is earlier than in the last call, messages can come back: the clock may
-// have been ahead. It returns First before and after. It may wait for the disk, and calls must not
-// overlap.
+// them is in the log or moved. If t is earlier than in the last call, messages can come back: the
+// clock may have been ahead. It returns First before and after. It may wait for the disk, and calls
+// must not overlap.
 func (q *Queue) Expire(t message.Millis) (from, to message.QueueOffset) {
 	from = q.First()
 	floor := message.QueueOffset(q.floor.Load())
@@ -22,6 +22,13 @@ func (q *Queue) Expire(t message.Millis) (from, to message.QueueOffset) {
 	q.expiredAt = t
 
 	low := max(floor, q.Min())
+	if x := q.Moved(); x.End > 0 && max(floor, x.First) < low {
+		// The moved records come first, and the clock steps among them are no longer known.
+		if at, _ := q.searchTime(max(floor, x.First), min(x.End, low), t, false); at > max(floor, x.First) {
+			floor = at
+			q.table.raiseExpiredEnd(q.table.log.MinPhy())
+		}
+	}
 	if at := q.firstUnexpired(low, t); at > low {
 		floor = at
 		if u, err := q.LogUnitAt(at - 1); err == nil && !u.IsPreBlank() {

@@ -50,9 +50,11 @@ func (q *Queue) ReadRecord(dst []byte, offset message.QueueOffset, u format.Unit
 	}
 	b, err := q.readFromLog(dst, offset, u, v)
 	// The log file may be deleted although offset is not below Min yet, because Min follows the log
-	// with a delay. The tier then has the record.
-	if tier := q.Tier(); tier != nil && errors.Is(err, base.ErrOutOfRange) {
-		return tier.ReadRecord(dst, offset, u, v)
+	// with a delay. The record may then be moved, or in the tier.
+	if errors.Is(err, base.ErrOutOfRange) {
+		if a := q.beforeLog(); a != nil {
+			return a.ReadRecord(dst, offset, u, v)
+		}
 	}
 	return b, err
 }

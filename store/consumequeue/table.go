@@ -15,6 +15,7 @@ import (
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
+	"peregrine/store/moved"
 )
 
 // Table holds all queues of a store and the resources they share. Lookups of ordinary ids take no
@@ -27,6 +28,7 @@ type Table struct {
 	tombstones *datadir.Tombstones
 	checkpoint *datadir.Checkpoint
 	losses     *datadir.Losses
+	moved      *moved.Store // nil during recovery; see ServeMoved
 
 	fdCache     *base.FileCache
 	chunks      pool[[unitChunk * format.UnitBytes]byte] // for encoding and decoding
@@ -77,6 +79,9 @@ func NewTable(env base.Env, dir *datadir.Dir, log *commitlog.CommitLog) *Table {
 	}
 	return t
 }
+
+// ServeMoved makes the queues serve their moved records. It must precede all concurrent use.
+func (t *Table) ServeMoved(records *moved.Store) { t.moved = records }
 
 // Len returns the number of queues.
 func (t *Table) Len() int { return int(t.count.Load()) }

@@ -61,6 +61,13 @@ func (q *Queue) Tier() Tier {
 // FindTime is OffsetAtTime for a queue that may have a Tier, whose errors it returns.
 func (q *Queue) FindTime(t message.Millis, upper bool) (message.QueueOffset, error) {
 	tier := q.Tier()
+	if x := q.Moved(); tier != nil && x.End > 0 {
+		// Moved records may precede all that the tier has.
+		inTier, _ := tier.Bounds()
+		if at := q.OffsetAtTime(t, upper); x.First < inTier && at < min(x.End, inTier) {
+			return at, nil
+		}
+	}
 	if tier == nil || (q.HasArchive() && q.archiveOf(q.First()) != Archive(tier) && q.archiveAfter(t)) {
 		return q.OffsetAtTime(t, upper), nil
 	}

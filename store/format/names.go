@@ -23,6 +23,7 @@ const (
 	KVDirName                = "consumequeue_kv"
 	ApacheLightDirName       = "taken-over/lmq" // the light queues of Apache RocketMQ, by name
 	IndexDirName             = "index"
+	MovedDirName             = "peregrine.moved"
 	CheckpointName           = "checkpoint"
 	CompactionLogDirName     = "compaction/compactionLog"
 	CompactionQueueDirName   = "compaction/compactionCq"

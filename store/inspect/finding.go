@@ -41,6 +41,7 @@ const (
 	KindCompaction      = "compaction-log"   // a record in compaction/
 	KindCompactionUnits = "compaction-units" // a file of compactionCq/ that can be derived from its records
 	KindKV              = "key-value-store"  // a database in consumequeue_kv/
+	KindMoved           = "moved"            // a file in peregrine.moved/
 	KindCheckpoint      = "checkpoint"
 	KindForeign         = "not-read" // parts of the directory that this program does not read
 	KindApache          = "original" // records that Apache RocketMQ would lose

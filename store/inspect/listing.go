@@ -149,7 +149,12 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 	if status != format.RecordValid && status != format.RecordCorrupt {
 		return rec
 	}
-	v := &r.View
+	rec.describe(&r.View)
+	return rec
+}
+
+// describe fills in the fields of a record whose Position is set.
+func (rec *Record) describe(v *message.View) {
 	rec.Size = int64(v.Size)
 	rec.Topic = string(v.Topic)
 	rec.Queue = int32(v.QueueID)
@@ -172,7 +177,7 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 	rec.Prepared = int64(v.PreparedTransactionOffset)
 	rec.BodyBytes = len(v.Body)
 	rec.BodyCRC = v.BodyCRC
-	rec.MsgID = string(message.AppendOffsetMsgID(nil, v.StoreHost, pos))
+	rec.MsgID = string(message.AppendOffsetMsgID(nil, v.StoreHost, message.PhyOffset(rec.Position)))
 	property := func(name string) string {
 		value, _ := message.GetProperty(v.Properties, name)
 		return string(value)
@@ -180,7 +185,6 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 	rec.Tags = property(message.PropertyTags)
 	rec.Keys = property(message.PropertyKeys)
 	rec.UniqKey = property(message.PropertyUniqKey)
-	return rec
 }
 
 // QueueUnit is a unit and its location.

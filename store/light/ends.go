@@ -36,7 +36,7 @@ func (s *Service) EachEnd(visit func(name string, next message.QueueOffset) erro
 }
 
 // Continue makes those of the queues that have had no message here begin at the given offsets. It
-// is for a slave, and not durable until Flush. s may be nil.
+// is for a slave or a lost database, and not durable until Flush. s may be nil.
 func (s *Service) Continue(next map[string]message.QueueOffset) error {
 	// A log that begins at 0 has the whole history.
 	if s == nil || s.o.Store.MinPhy() == 0 {

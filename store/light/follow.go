@@ -390,6 +390,10 @@ func (s *Service) delete(names []string, cause mark) error {
 	if len(names) == 0 {
 		return nil
 	}
+	if err := s.o.Store.ForgetLightQueues(names, cause.phy); err != nil {
+		return err
+	}
+
 	// The record is being applied again, and the database already knows of a later deletion. Keep
 	// that later mark.
 	if cause.end < s.deletion.end {

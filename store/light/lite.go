@@ -96,6 +96,9 @@ type Range struct {
 	Name       string
 	First, End message.QueueOffset
 	Newest     message.PhyOffset // at or after its last record
+	HasMoved   bool              // retention has moved some of its records out of the log
+
+	min message.QueueOffset // the first offset whose record is in the log
 }
 
 // RangeOf describes a queue. It does not wait for the disk. s may be nil.
@@ -112,14 +115,22 @@ func (s *Service) RangeOf(name string) Range {
 	if s.deleted[key] {
 		return Range{Name: name}
 	}
-	h := s.queues.headOf(key)
-	return Range{name, h.min, h.max, h.last}
+	return s.rangeOf(name, s.queues.headOf(key))
+}
+
+func (s *Service) rangeOf(name string, h head) Range {
+	r := Range{Name: name, First: h.min, End: h.max, Newest: h.last, min: h.min}
+	if x := s.o.Store.MovedOfLight(name); x.End > 0 {
+		r.First = min(r.First, x.First)
+		r.HasMoved = true
+	}
+	return r
 }
 
 // Virtual returns a Queue with the messages of r. Unlike the Queue from Store.LookupQueue, it never
 // changes.
 func (s *Service) Virtual(r Range) *store.Queue {
-	return s.o.Store.NewVirtual(r.Name, s.readUnits, r.First, r.End)
+	return s.o.Store.NewVirtual(r.Name, s.readUnits, r.min, r.End)
 }
 
 // List returns up to limit queues whose names have a prefix and follow after, in order. s may be
@@ -133,7 +144,7 @@ func (s *Service) List(prefix, after string, limit int) (list []Range, _ error) 
 		if !strings.HasPrefix(name, prefix) {
 			return false
 		}
-		list = append(list, Range{name, h.min, h.max, h.last})
+		list = append(list, s.rangeOf(name, h))
 		return len(list) < limit
 	})
 	return list, err

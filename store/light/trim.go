@@ -87,7 +87,11 @@ func (s *Service) reportTrimmed(heads map[string]head) {
 	var removed []Range
 	for name, h := range heads {
 		if message.IsLiteQueue(name) {
-			removed = append(removed, Range{Name: name, First: s.current([]byte(name), nil).min, End: h.min})
+			r := Range{Name: name, First: s.current([]byte(name), nil).min, End: h.min}
+			if x := s.o.Store.MovedOfLight(name); x.End > r.First {
+				r.End = min(r.End, max(x.First, r.First)) // the others are still there
+			}
+			removed = append(removed, r)
 		}
 	}
 	if len(removed) > 0 && s.o.LiteTrimmed != nil {
@@ -128,7 +132,7 @@ func (s *Service) deleteExpiredFrom(from string, kept, deleted map[string]bool) 
 	// accepts a write. So a refused write leaves memory unchanged too.
 	err = s.write(s.position, func(b kv.Batch) error {
 		for name, h := range heads {
-			mayGo := !message.IsLiteQueue(name) && !kept[name]
+			mayGo := !message.IsLiteQueue(name) && !kept[name] && s.o.Store.MovedOfLight(name).End == 0
 			if mayGo && len(s.forget([]string{name}, (*queue).restart)) > 0 {
 				deleteUnits(b, name, h.min, h.max)
 				head{}.put(b, name)

@@ -1,6 +1,6 @@
 // Package snapshot handles the state that a store has beside its log: tables, timers, compacted
-// messages, tombstones and the next offset of each queue. The log cannot rebuild these once
-// retention has deleted its beginning.
+// and moved messages, tombstones and the next offset of each queue. The log cannot rebuild these
+// once retention has deleted its beginning.
 //
 // Every state file is a checkpoint: it says how much of the log it covers, and recovery replays the
 // rest. So a snapshot needs no pause and no common instant. It is valid beside any log that has

@@ -50,7 +50,8 @@ type Purpose int
 const (
 	// ForReplica is for another node of the group. It has the users, but nothing of the node's own.
 	ForReplica Purpose = iota
-	// ForTier is for a restore of the same node. It lacks the users, whose file has passwords.
+	// ForTier is for a restore of the same node. It lacks the users, whose file has passwords,
+	// and the moved records, which are too large to upload with each snapshot.
 	ForTier
 	// ForBackup is for any node that takes the place of this one. It is ForReplica and backupFiles.
 	ForBackup
@@ -84,7 +85,7 @@ func (p Purpose) Accepts(name string) bool {
 		// copy that arrived with this mark.
 		return path.Base(name) != format.CompactionIncompleteName
 	}
-	return path.Dir(name) == timersDir || slices.Contains(tables, name)
+	return path.Dir(name) == timersDir || path.Dir(name) == format.MovedDirName || slices.Contains(tables, name)
 }
 
 func (p Purpose) includes(name string) bool {
@@ -129,6 +130,9 @@ type File struct {
 // EachFile calls visit for the state files. It has those of one directory or copy open at a time.
 func (s Source) EachFile(ctx context.Context, p Purpose, visit func(*File) error) error {
 	dirs := []string{configDir, timersDir}
+	if p != ForTier {
+		dirs = append(dirs, format.MovedDirName)
+	}
 	if p != ForReplica {
 		dirs = append(dirs, namesrvDir, ".")
 	}

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
@@ -93,11 +95,26 @@ func (d Dir) checkStaged(m *Manifest) error {
 
 // install replaces the state files and adds the tombstones.
 func (d Dir) install(m *Manifest) error {
+	if m.Version > dataformat.First {
+		if err := dataformat.Raise(d.FS, d.Root, m.Version); err != nil {
+			return err
+		}
+	}
+	keepsMoved, err := d.has(path.Join(stageName, ownMovedName))
+	if err == nil && !keepsMoved {
+		err = base.RemoveAll(d.FS, d.path(format.MovedDirName))
+	}
+	if err != nil {
+		return err
+	}
 	if err := d.removeState(m); err != nil {
 		return err
 	}
 	dir := ""
 	for i, e := range m.Files {
+		if keepsMoved && path.Dir(e.Path) == format.MovedDirName {
+			continue
+		}
 		// The files of a directory are adjacent, and share one sync.
 		if next := filepath.Dir(d.path(e.Path)); next != dir {
 			if err := cmp.Or(d.syncDir(dir), base.MakeDir(d.FS, next)); err != nil {
@@ -183,7 +200,7 @@ func (d Dir) discardIfRequested(env base.Env) error {
 	}
 	for _, dir := range []string{
 		format.QueueDirName, format.ExtDirName, format.KVDirName, format.BatchQueueDirName, format.ApacheLightDirName,
-		format.IndexDirName, format.TierDirName, timersDir, compactionDir,
+		format.IndexDirName, format.TierDirName, format.MovedDirName, timersDir, compactionDir,
 	} {
 		if err := d.emptyDir(d.path(dir)); err != nil {
 			return err
@@ -224,4 +241,22 @@ func (d Dir) emptyDir(dir string) error {
 		return err
 	}
 	return d.FS.SyncDir(dir)
+}
+
+// ownMovedName is an empty file among the staged files; see markOwnMoved.
+const ownMovedName = "own-moved"
+
+// markOwnMoved makes the installation keep the replica's moved records, if it has any. Such a
+// replica has a log of its own, which may begin later than its master's. The master's moved records
+// would then lack the records in between.
+func (d Dir) markOwnMoved() error {
+	entries, err := base.ReadDirIfExists(d.FS, d.path(format.MovedDirName))
+	hasRecords := slices.ContainsFunc(entries, func(e sysio.Info) bool {
+		_, ok := format.ParseFileName(e.Name)
+		return ok
+	})
+	if err != nil || !hasRecords {
+		return err
+	}
+	return sysio.ReplaceWith(d.FS, d.path(stageName, ownMovedName), sysio.FileMode, nil)
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -135,7 +136,8 @@ func TestInstallationIsAtomic(t *testing.T) {
 			testutil.Must(t, err)
 			var got []Queue
 			testutil.Must(t, staged.EachQueue(func(q Queue) error { got = append(got, q); return nil }))
-			if !slices.Equal(got, queues) || staged.Header != (Header{"h", 100}) || staged.Confirmed != 150 || staged.End != 200 {
+			header := Header{History: "h", Version: dataformat.First, From: 100}
+			if !slices.Equal(got, queues) || staged.Header != header || staged.Confirmed != 150 || staged.End != 200 {
 				t.Errorf("staged %+v and %+v", staged.Manifest, got)
 			}
 			testutil.Must(t, staged.Commit())
@@ -232,7 +234,7 @@ func TestHostileSnapshotIsRefused(t *testing.T) {
 	t.Parallel()
 	file := frame{kindFile, "config/topics.json", 0, 4}
 	hostile := [][]frame{
-		{{kindHeader, "", version, 0}}, {{'?', "", 0, 0}}, {file, file},
+		{{kindHeader, "", dataformat.First, 0}}, {{'?', "", 0, 0}}, {file, file},
 		{{kindFile, file.text, 0, -1}}, {{kindFile, file.text, 0, fileBytesMax + 1}},
 		{{kindData, "x", 0, 0}}, {file, {kindData, "xx", 0, 3}}, {file, {kindData, "x", 0, 1<<63 - 1}}, {file, {kindData, "", 0, 0}},
 		{file, {kindData, "x", 0, 1}, {kindData, "x", 0, 1}},

@@ -177,4 +177,9 @@ func (s *Staged) EachQueue(visit func(Queue) error) error {
 
 // Commit makes the next open install the snapshot. The log must be durable from From to End, and
 // must not be truncated before that open. After an error, the snapshot may be committed or not.
-func (s *Staged) Commit() error { return s.dir.writeStream(manifestName, s.encode) }
+func (s *Staged) Commit() error {
+	if err := s.dir.markOwnMoved(); err != nil {
+		return err
+	}
+	return s.dir.writeStream(manifestName, s.encode)
+}

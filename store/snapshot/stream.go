@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"peregrine/internal/dataformat"
 	"peregrine/internal/message"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
@@ -40,7 +41,6 @@ const (
 	kindConfirmed = 'C'
 	kindEnd       = 'E'
 
-	version   = 1
 	headBytes = 17
 	sumBytes  = 4
 )
@@ -60,6 +60,8 @@ func corrupt(format string, args ...any) error {
 // Header begins a snapshot.
 type Header struct {
 	History string // of the tables
+	// Version is the format version of the store. As in a store, 0 stands for the first version.
+	Version int
 	// From is the first log offset that recovery would replay on top of the files.
 	From message.PhyOffset
 }
@@ -98,7 +100,7 @@ type Writer struct {
 // NewWriter begins a stream. It makes one call of w.Write per frame.
 func NewWriter(w io.Writer, h Header) *Writer {
 	s := &Writer{w: w}
-	_ = s.frame(kindHeader, []byte(h.History), version, int64(h.From))
+	_ = s.frame(kindHeader, []byte(h.History), int32(max(h.Version, dataformat.First)), int64(h.From))
 	return s
 }
 
@@ -250,10 +252,13 @@ func (d *decoder) takeFrame() error {
 }
 
 func (d *decoder) takeHeader() error {
-	if d.id != version {
-		return fmt.Errorf("the snapshot has format %d, and this broker reads %d; upgrade it", d.id, version)
+	switch {
+	case d.id < dataformat.First:
+		return corrupt("the format version is %d", d.id)
+	case d.id > dataformat.Store:
+		return dataformat.Unknown("the snapshot", int(d.id), dataformat.Store)
 	}
-	d.manifest.Header = Header{History: string(d.text), From: message.PhyOffset(d.value)}
+	d.manifest.Header = Header{History: string(d.text), Version: int(d.id), From: message.PhyOffset(d.value)}
 	if d.visit.header == nil {
 		return nil
 	}

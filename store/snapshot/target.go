@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"peregrine/internal/config"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
@@ -117,11 +118,12 @@ func (t Target) Clear() (err error) {
 			}
 		}
 	}
-	for _, dir := range []string{configDir, namesrvDir, timersDir, compactionDir, stageName, format.TierDirName} {
+	for _, dir := range []string{configDir, namesrvDir, timersDir, compactionDir, stageName, format.TierDirName, format.MovedDirName} {
 		err = cmp.Or(err, d.emptyDir(d.path(dir)))
 	}
 	for _, name := range []string{
 		datadir.SizesName, datadir.TombstonesName, datadir.TombstonesBackupName, datadir.RestoredName, datadir.AbortName,
+		dataformat.FileName,
 	} {
 		err = cmp.Or(err, d.remove(name))
 	}

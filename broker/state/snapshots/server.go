@@ -21,6 +21,7 @@ import (
 
 	"peregrine/broker/engine"
 	"peregrine/broker/tables/clients"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -184,6 +185,11 @@ func (s *Server) write(c *session) error {
 		s.Logger.Warn("sending a snapshot with older tables", "err", err)
 	}
 	header.From = max(min(dispatched, s.Store.RetainedFrom()), s.Store.MinPhy())
+	var err error
+	header.Version, err = dataformat.Read(s.Files.FS, s.Files.Root)
+	if err != nil {
+		return err
+	}
 
 	w := snapshot.NewWriter(c, header)
 	if err := s.Files.EachFile(c.ctx, c.purpose, w.File); err != nil {

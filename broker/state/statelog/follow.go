@@ -175,6 +175,10 @@ func (t *tableSet) Apply(_ context.Context, r *Record) error {
 	if err != nil {
 		l.discard(r.Start, err)
 	}
+	if i := slices.IndexFunc(entries, func(e Entry) bool { return e.Table >= tablesEnd }); i >= 0 {
+		return fmt.Errorf("the state record at log offset %d changes the unknown table %d: %w",
+			r.Start, entries[i].Table, dataformat.ErrNewer)
+	}
 	return l.apply(*r, entries)
 }
 

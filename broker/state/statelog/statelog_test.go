@@ -13,6 +13,7 @@ import (
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/state/statelog/statelogtest"
+	"peregrine/internal/dataformat"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -35,6 +36,13 @@ const tablePath = "/table.json"
 
 func recovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id statelog.TableID) *node {
 	t.Helper()
+	n, err := tryRecovered(t, disk, j, id)
+	testutil.Must(t, err)
+	return n
+}
+
+func tryRecovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id statelog.TableID) (*node, error) {
+	t.Helper()
 	quiet := slog.New(slog.DiscardHandler)
 	log, err := statelog.Open(statelog.Options{FS: disk, Dir: "/", Logger: quiet})
 	testutil.Must(t, err)
@@ -46,8 +54,7 @@ func recovered(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal, id state
 	noBatch := func(func([]statelog.Entry) error) error { return nil }
 	log.Register(id, statelog.Table{Apply: n.apply, Collect: noBatch, File: n.file, Save: n.save})
 	log.Attach(j)
-	testutil.Must(t, log.Recover())
-	return n
+	return n, log.Recover()
 }
 
 func slave(t *testing.T, disk *faultfs.FS, j *statelogtest.Journal) *node {
@@ -296,8 +303,21 @@ func FuzzRecord(f *testing.F) {
 		j := new(statelogtest.Journal)
 		_, err := j.Append(append([]byte(version), entries...), statelog.Periodic)
 		testutil.Must(t, err)
-		if n := slave(t, faultfs.New(), j); n.Position() != j.End() {
-			t.Errorf("stopped at %d", n.Position())
+		n, err := tryRecovered(t, faultfs.New(), j, statelog.Topics)
+		if !errors.Is(err, dataformat.ErrNewer) && (err != nil || n.Position() != j.End()) {
+			t.Errorf("stopped at %d: %v", n.Position(), err)
 		}
 	})
+}
+
+// If the broker skipped such a record, it would serve a state in which the store never was.
+func TestRecordOfAnUnknownTableStopsTheReplay(t *testing.T) {
+	j := new(statelogtest.Journal)
+	_, err := j.Append([]byte("\x01\x01\x01a\x011\xff\x00\x00"), statelog.Periodic)
+	testutil.Must(t, err)
+	n, err := tryRecovered(t, faultfs.New(), j, statelog.Topics)
+	if !errors.Is(err, dataformat.ErrNewer) {
+		t.Errorf("the replay has ended with %v", err)
+	}
+	n.expect("[]")
 }

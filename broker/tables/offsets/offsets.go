@@ -111,6 +111,9 @@ func Open(o Options) (*Table, error) {
 			t.setActivity(key, at)
 		}
 	}
+	for key, filter := range loaded.filters {
+		t.setFilter(key, filter, logged)
+	}
 	for key, queues := range loaded.resets {
 		topic, group, _ := strings.Cut(key, "@")
 		for id, offset := range queues {

@@ -52,6 +52,7 @@ type pair struct {
 	// See activity.go. These are guarded by mu. activeAt is 0 until it is known.
 	isUsed, lacksActivityEntry bool
 	activeAt                   message.Millis
+	filter                     string // see filters.go; changing it requires both locks
 
 	ofTopic   linked.Element[*pair] // in Positions.topics; guarded by Positions.mu
 	next      *pair                 // in unlogged, which guards it

@@ -25,6 +25,7 @@ type content struct {
 	resets   map[string]map[message.QueueID]message.QueueOffset
 	owners   map[string][]string         // see keysByOwner
 	activity map[message.Millis][]string // see keysByActivity
+	filters  map[string]string           // see filtersByKey
 	rest     statefile.Extra
 
 	lightParts int32 // only in a response
@@ -43,6 +44,8 @@ type layout struct {
 	Owners map[string][]string `json:"peregrineOwners,omitempty"`
 	// Activity is a third; see keysByActivity.
 	Activity map[message.Millis][]string `json:"peregrineActivity,omitempty"`
+	// Filters is a fourth; see filtersByKey.
+	Filters map[string]string `json:"peregrineFilters,omitempty"`
 }
 
 // text is a JSON value that aliases the input. With a million offsets, each copy or decoded form of
@@ -63,7 +66,7 @@ func parse(data []byte) (c content, err error) {
 	c.table = members["offsetTable"]
 	known := map[string]any{
 		"dataVersion": &c.version, "peregrineResets": &c.resets, lightTableName: &c.light, lightPartsName: &c.lightParts,
-		"peregrineOwners": &c.owners, "peregrineActivity": &c.activity,
+		"peregrineOwners": &c.owners, "peregrineActivity": &c.activity, "peregrineFilters": &c.filters,
 	}
 	for name, value := range members {
 		if into := known[name]; into != nil {
@@ -128,6 +131,7 @@ func (t *Table) encode() []byte {
 	l.Resets = t.pendingResets()
 	l.Owners = t.keysByOwner()
 	l.Activity = t.keysByActivity()
+	l.Filters = t.filtersByKey()
 	if t.light {
 		rest = splitLight(l, rest)
 	}

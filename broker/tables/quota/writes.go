@@ -153,13 +153,6 @@ func (w *Writes) charge(by account.ID, purpose account.Purpose, bytes int) *wire
 		return w.Disk.admit(by, forMessages, n)
 	case account.Kept:
 		return w.Disk.admit(by, forCopies, n)
-	case account.KeptAgain:
-		// Charge a rate as well as the disk. Otherwise a user could gather messages that never
-		// expire, and have them copied again and again for free.
-		if err := w.Disk.admit(by, forCopies, n); err != nil {
-			return err
-		}
-		w.chargeRate(Consume, by, bytes)
 	case account.Changed:
 		// The table has changed already, so it is too late to refuse; see AdmitChange.
 		w.chargeRate(state, by, bytes)

@@ -2,7 +2,6 @@ package services
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -41,15 +40,15 @@ func TestRetentionKeepsInvisibleLiteMessages(t *testing.T) {
 	c.SendLite("a0")
 	held := c.Gets("a0")
 	c.FillLog(c.Broker)
-	testutil.Eventually(t, "the decision", func() bool {
-		c.Broker.Store.DeleteExpiredLog()
-		return c.Broker.Store.MinPhy() > 0 || strings.Contains(c.Broker.Log.String(), "popped=1")
-	})
-	if c.Broker.Store.MinPhy() > 0 {
+	c.Broker.AwaitRetention(1)
+	if c.Broker.Store.Retention().MovedBytes == 0 {
 		t.Fatal("a message was deleted while its consumer had it")
 	}
 	c.Acks(held...)
-	c.Broker.AwaitRetention(1)
+	testutil.Eventually(t, "the deletion", func() bool {
+		c.Broker.Store.DeleteExpiredLog()
+		return c.Broker.Store.Retention().MovedBytes == 0
+	})
 }
 
 func TestInvisibleLiteMessagesOutliveTheirFile(t *testing.T) {
@@ -60,7 +59,7 @@ func TestInvisibleLiteMessagesOutliveTheirFile(t *testing.T) {
 	c.SendLite("a0 a1 a2")
 	held := c.Gets("a0 a1 a2")
 	b.Store.SetShortOfSpace(true)
-	for range 2 { // the second time, the copies expire
+	for range 2 {
 		end := b.Store.Wrote()
 		c.FillLog(b)
 		b.AwaitRetention(end)
@@ -78,8 +77,7 @@ func TestInvisibleLiteMessagesOutliveTheirFile(t *testing.T) {
 		change.LiteTopic = ack.LiteTopic
 		c.ExpectReply(0, wire.RequestChangeMessageInvisibleTime, change, "")
 	}
-	c.Consumes("a1+ a2+")
-	c.Consumes("a3")
+	c.Consumes("a1+ a2+ a3")
 }
 
 // diskWithOldLiteTopics has the messages a0 and b0, which are three hours old, and b1.

@@ -89,8 +89,15 @@ func (s *scene) pull(member *Client, queue int32, offset int64) {
 	h.ConsumerGroup = []byte("G")
 	member.Pull(h)
 	testutil.Eventually(s.T, "the pull", func() bool {
-		q := s.Monitor().QueueProgress("G", s.Monitor().Topic("T"), message.QueueID(queue))
-		return int64(q.Delivered) == min(offset+32, s.ends[queue])
+		var stats wire.ConsumeStats
+		response := s.c.MustCall(wire.RequestGetConsumeStats, &wire.GetConsumeStatsRequestHeader{ConsumerGroup: "G", Topic: "T"}, "")
+		testutil.Must(s.T, wire.DecodeBody(response.Body, &stats))
+		for q, offsets := range stats.OffsetTable {
+			if q.QueueID == queue {
+				return offsets.PullOffset == min(offset+32, s.ends[queue])
+			}
+		}
+		return false
 	})
 }
 

@@ -100,13 +100,24 @@ type Retention struct {
 	FilePause  time.Duration // deleteCommitLogFilesInterval
 	QueuePause time.Duration // deleteConsumeQueueFilesInterval
 	UsedPct    int           // diskMaxUsedSpaceRatio
+	// IsUsedPctSet means that the user has chosen UsedPct. Only then does it apply to owed
+	// messages.
+	IsUsedPctSet bool
 
-	// cleanFileForciblyEnable lets the disk limit delete unexpired files: any file if it is true,
-	// and a file without owed messages if it is auto.
-	Forced, ForcedUnlessOwed bool
+	Forcing Forcing // cleanFileForciblyEnable
 	// HidesGroups keeps the name of one tenant's group out of the errors that other tenants get.
 	HidesGroups bool
 }
+
+// Forcing says which unexpired files the disk limit may delete.
+type Forcing uint8
+
+// The values of cleanFileForciblyEnable.
+const (
+	ForceNever      Forcing = iota // false
+	ForceUnlessOwed                // auto
+	ForceAlways                    // true
+)
 
 // Update replaces the settings that can change at run time. It is safe for concurrent use.
 func (s *Settings) Update(a Adjustable) { s.live.Store(&a) }

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/broker/monitor"
+	"peregrine/broker/progress"
 	"peregrine/broker/stats"
 	"peregrine/broker/tables/names"
 	"peregrine/broker/tables/topics"
@@ -34,9 +34,9 @@ func (s *service) consumeStats(r *Request, h wire.GetConsumeStatsRequestHeader) 
 		list = slices.Values(s.Offsets.TopicsOf(h.ConsumerGroup))
 	}
 	body := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-	progress := s.Monitor.RecordedProgress
+	progress := s.Progress.Recorded
 	if h.Deliverable {
-		progress = s.Monitor.QueueProgress
+		progress = s.Progress.InQueue
 	}
 	if h.Scheduled {
 		body.Scheduled = new(s.Redelivery.CountScheduled(h.ConsumerGroup))
@@ -75,7 +75,7 @@ func (s *service) holdsRetriesOf(group, name string, deadline time.Time) bool {
 		return false
 	}
 	stats := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-	s.addConsumeStats(&stats, group, topic, topic.Config().ReadQueueNums, s.Monitor.QueueProgress, deadline)
+	s.addConsumeStats(&stats, group, topic, topic.Config().ReadQueueNums, s.Progress.InQueue, deadline)
 	for _, queue := range stats.OffsetTable {
 		if queue.ConsumerOffset < queue.BrokerOffset {
 			return true
@@ -104,8 +104,8 @@ func (s *service) shownTo(group, topic string) *topics.Topic {
 	return s.Topics.Find(topic)
 }
 
-// progressFunc is Monitor.QueueProgress or Monitor.RecordedProgress.
-type progressFunc func(group string, topic *topics.Topic, id message.QueueID) monitor.QueueProgress
+// progressFunc is Tracker.InQueue or Tracker.Recorded.
+type progressFunc func(group string, topic *topics.Topic, id message.QueueID) progress.InQueue
 
 func (s *service) addConsumeStats(body *wire.ConsumeStats, group string, topic *topics.Topic, queues int32, progress progressFunc,
 	deadline time.Time) {
@@ -158,7 +158,7 @@ func (s *service) brokerConsumeStats(_ *Request, h wire.GetBrokerConsumeStatsReq
 				return tooWide
 			}
 			one := wire.ConsumeStats{OffsetTable: map[wire.MessageQueue]wire.OffsetWrapper{}}
-			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, s.Monitor.RecordedProgress, deadline)
+			s.addConsumeStats(&one, group.Name(), topic, topic.Config().WriteQueueNums, s.Progress.Recorded, deadline)
 			for queue, o := range one.OffsetTable {
 				o.PullOffset = 0
 				one.OffsetTable[queue] = o

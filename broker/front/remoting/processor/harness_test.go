@@ -19,6 +19,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
+	"peregrine/broker/progress"
 	"peregrine/broker/redelivery"
 	"peregrine/broker/replica/ha"
 	"peregrine/broker/state/snapshots"
@@ -176,7 +177,9 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	b.deps.Lite = lite.New(lite.Options{Config: b.deps.Config, Store: st, Log: state, Topics: topicTable, Groups: groupTable,
 		Offsets: offsetTable, Ledgers: budget.Limited(1 << 20)})
 	b.deps.Pulled = b.pulled
-	b.deps.Monitor = monitor.New(monitor.Options{Store: st, Clients: registry, Offsets: offsetTable,
+	b.deps.Progress = &progress.Tracker{Config: b.deps.Config, Store: st, Topics: topicTable, Groups: groupTable, Clients: registry,
+		Offsets: offsetTable, Pulled: b.pulled, Pops: b.deps.Pops, Lite: b.deps.Lite}
+	b.deps.Monitor = monitor.New(monitor.Options{Progress: b.deps.Progress, Store: st, Clients: registry, Offsets: offsetTable,
 		Config: b.deps.Config, Topics: b.deps.Topics, Groups: b.deps.Groups, Lite: b.deps.Lite, Locks: b.deps.Locks,
 		Pulled: b.pulled, Pops: b.deps.Pops})
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,

@@ -24,6 +24,7 @@ import (
 	"peregrine/broker/lite"
 	"peregrine/broker/monitor"
 	"peregrine/broker/pop"
+	"peregrine/broker/progress"
 	"peregrine/broker/redelivery"
 	"peregrine/broker/state/snapshots"
 	"peregrine/broker/state/statelog"
@@ -77,6 +78,7 @@ type Deps struct {
 	Relay      *relay.Table
 	Stats      *stats.Table
 	Monitor    *monitor.Monitor
+	Progress   *progress.Tracker
 	Access     *acl.Table // nil without access control
 	Quotas     *quota.Table
 	Writes     *quota.Writes

@@ -171,7 +171,7 @@ func (b *backlog) addTopic(topic *topics.Topic, queues []*store.Queue) {
 func (b *backlog) addLag(group string, topic *topics.Topic, queues []*store.Queue) {
 	name := topic.Name()
 	for _, q := range queues {
-		p := b.Monitor.QueueProgress(group, topic, q.ID())
+		p := b.Progress.InQueue(group, topic, q.ID())
 		b.add(unreadKind(name), name, group, int64(p.End-p.Delivered))
 		// A message may still be in flight after retention has deleted it from its queue, because
 		// POP keeps a copy. The queue's offsets do not show such a message, so ask POP too.

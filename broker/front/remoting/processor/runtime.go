@@ -207,7 +207,7 @@ func (s *service) addConflicts(info map[string]string) {
 // which is urgent if it stops the sends within an hour, and which topics lose messages too early.
 func (s *service) addRetention(info map[string]string) {
 	info["peregrineOwedFrom"] = number(int64(s.Store.OwedFrom()))
-	if h := s.Store.Retention().OldestHold(); h.NeedsAttention() {
+	if h := s.Store.Retention().NotableHold(); h.NeedsAttention() {
 		info["peregrineHold"] = monitor.Describe(h)
 		info["peregrineHoldIsUrgent"] = strconv.FormatBool(h.StopsSendsIn >= 0 && h.StopsSendsIn < time.Hour)
 	}

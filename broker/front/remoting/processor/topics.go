@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"peregrine/broker/tables/names"
-	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -100,20 +99,10 @@ func (s *service) checkReadQueues(config *wire.TopicConfig) *wire.Error {
 	if topic == nil || readable >= topic.Config().ReadQueueNums {
 		return nil
 	}
-	activeFor := max(offsets.ActiveFor.Milliseconds(), int64(s.Config.Get().FileReservedTime)*time.Hour.Milliseconds())
-	groups := slices.DeleteFunc(s.Offsets.GroupsOf(name), func(group string) bool {
-		return s.Groups.Find(group) == nil || !s.Offsets.IsActive(group, name, s.Now()-message.Millis(activeFor))
-	})
-	for _, q := range s.Store.QueuesOf(name) {
-		for _, group := range groups {
-			offset, hasOffset := s.Offsets.Query([]byte(group), topic.NameBytes(), q.ID())
-			reads := hasOffset || s.Offsets.StartsAtFirst([]byte(group), topic.NameBytes(), q.ID())
-			if int32(q.ID()) >= readable && reads && max(offset, q.First()) < q.Next() {
-				return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("%d read queues would hide messages that group %s "+
-					"has yet to consume in queue %d of topic %s; keep %d read queues and lower only the write queues "+
-					"until the group has caught up, or delete the group", readable, group, q.ID(), name, topic.Config().ReadQueueNums))
-			}
-		}
+	if group, id, isOwed := s.Progress.OwedInQueuesFrom(topic, message.QueueID(readable)); isOwed {
+		return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("%d read queues would hide messages that group %s "+
+			"has yet to consume in queue %d of topic %s; keep %d read queues and lower only the write queues "+
+			"until the group has caught up, or delete the group", readable, group, id, name, topic.Config().ReadQueueNums))
 	}
 	return nil
 }

@@ -1,0 +1,269 @@
+package broker_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	. "peregrine/broker/internal/harness"
+	"peregrine/internal/dataformat"
+	"peregrine/internal/message"
+	"peregrine/internal/sysio"
+	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
+	"peregrine/wire"
+)
+
+const movedDir = "/data/peregrine.moved"
+
+// leaveAllKinds stores an owed message of each kind in the first log file, and fills that file. The
+// result checks on any broker that they are all there.
+func leaveAllKinds(b *Broker) (expect func(b *Broker)) {
+	b.Admin.Put("T", "k=consumed k=owed k=dead")
+	b.UpdateGroup(`{"groupName":"g"}`)
+	commitOffset(b.Admin, "g", "T", 1)
+	original := b.Admin.At("T", 0, 1)
+	b.Admin.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("g", int64(b.Admin.At("T", 0, 2).PhyOffset), -1), "")
+	b.Admin.SendLight("light", "%LMQ%a")
+	commitOffset(b.Admin, "%LMQ%g", "%LMQ%a", 0)
+	half := Transactional{Client: b.Admin}.Begin("Tx", 0, "half", "")
+	b.Admin.FillLog(b)
+	b.Persist()
+	return func(b *Broker) {
+		t := b.T.(*testing.T)
+		t.Helper()
+		c := b.Connect()
+		testutil.Equal(t, "the owed message", fmt.Sprint(c.At("T", 0, 1)), fmt.Sprint(original))
+		testutil.Equal(t, "the dead letter", c.Drain("%DLQ%g", 0, 0, 1)[0], "dead")
+		b.ExpectLight(t, c, "%LMQ%a", 0, "code 0 next 1 light")
+		testutil.Equal(t, "the code of the commit", commitHalf(Transactional{Client: c}, half).Code, 0)
+		testutil.Equal(t, "the committed message", c.Drain("Tx", 0, 0, 1)[0], "half")
+		testutil.Equal(t, "losses", strings.Join(b.Store.Losses().List(), "\n"), "")
+	}
+}
+
+func formatVersionOf(b *Broker) int {
+	version, err := dataformat.Read(b.Disk, "/data")
+	testutil.Must(b.T, err)
+	return max(version, dataformat.First)
+}
+
+func TestFirstMoveRaisesTheFormatVersion(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk)
+	b.Admin.FillLog(b)
+	fillDisk(disk, 87)
+	expectLogFreed(b)
+	testutil.Equal(t, "the version while nothing is owed", formatVersionOf(b), dataformat.First)
+
+	fillDisk(disk, 0)
+	lagBehind(b)
+	disk.Inject(faultfs.Fault{Op: faultfs.OpRename, Path: dataformat.FileName, Times: 1})
+	fillDisk(disk, 87)
+	testutil.Eventually(t, "the move", func() bool {
+		runRetention(b)
+		return b.Store.Retention().MovedBytes > 0
+	})
+	testutil.Equal(t, "failed attempts", b.Log.Count("moving the owed messages"), 1)
+	testutil.Equal(t, "the version after a move", formatVersionOf(b), dataformat.MovedRecords)
+}
+
+func TestCrashAtAnyStepOfAMoveLosesNothing(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk, WithLightQueues())
+	expect := leaveAllKinds(b)
+	testutil.Eventually(t, "the sync of the log", func() bool { return b.Store.Flushed() >= b.Store.Wrote() })
+
+	var mu sync.Mutex
+	var crashes []*faultfs.FS
+	crash := func() {
+		mu.Lock()
+		defer mu.Unlock()
+		crashes = append(crashes, disk.Kill(), disk.PowerCut(rand.New(rand.NewPCG(uint64(len(crashes)), 0))))
+	}
+	const steps = faultfs.OpSync | faultfs.OpSyncDir | faultfs.OpRename | faultfs.OpRemove
+	for _, path := range []string{movedDir, movedDir + "/*", "/data/commitlog/" + FirstFile} {
+		disk.Inject(faultfs.Fault{Op: steps, Path: path, Wait: crash})
+	}
+	fillDisk(disk, 87)
+	expectMoved(b)
+	crash()
+	b.Shutdown()
+
+	if len(crashes) < 8 {
+		t.Fatalf("only %d crashes were tried", len(crashes))
+	}
+	for _, after := range crashes {
+		fillDisk(after, 87)
+		b.Restart(after)
+		expectMoved(b)
+		expect(b)
+	}
+}
+
+func TestMovedMessagesOutliveTheFilesOfTheirQueues(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk, WithLightQueues())
+	expect := leaveAllKinds(b)
+	fillDisk(disk, 87)
+	expectMoved(b)
+	b.Shutdown()
+	removeMatching(t, disk, "/data", "consumequeue")
+	b.Restart(disk)
+	expect(b)
+}
+
+func TestNewReplicaAndBackupHaveTheMovedMessages(t *testing.T) {
+	t.Parallel()
+	settings := Combine(With(pendingSettings...), WithLightQueues())
+	master := Start(t, AsReplica(), settings)
+	master.Promote(1, 1)
+	for _, topic := range []string{"T", "Tx", "Filler"} {
+		master.Admin.CreateTopic(topic, 1)
+	}
+	expect := leaveAllKinds(master)
+	fillDisk(master.Disk.(*faultfs.FS), 87)
+	expectMoved(master)
+
+	target := faultfs.New()
+	save(t, target, sourceOf(t, "master", master))
+	fromBackup := restored(t, target, master, settings)
+	testutil.Equal(t, "the version of the restored store", formatVersionOf(fromBackup), dataformat.MovedRecords)
+	expect(fromBackup)
+
+	slave := Start(t, AsReplica(), settings)
+	slave.CatchUp(2, master, 1, 1)
+	master.AwaitMember()
+	master.Shutdown()
+	slave.Restart(slave.Disk.(*faultfs.FS).PowerCut(nil))
+	slave.Promote(2, 2)
+	testutil.Equal(t, "the version of the replica", formatVersionOf(slave), dataformat.MovedRecords)
+	expect(slave)
+}
+
+// The master still has the messages in its log, so its snapshot lacks them.
+func TestSlaveWithAFullerDiskKeepsItsMovedMessagesThroughASnapshot(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsReplica(), With(pendingSettings...), WithLightQueues()).Pair()
+	for _, topic := range []string{"T", "Tx", "Filler"} {
+		master.Admin.CreateTopic(topic, 1)
+	}
+	expect := leaveAllKinds(master)
+	testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })
+	fillDisk(slave.Disk.(*faultfs.FS), 87)
+	expectMoved(slave)
+
+	slave.Parts().State.LoseHistory("a test")
+	testutil.Eventually(t, "the snapshot", func() bool { return len(slave.Controller.Reopen) > 0 })
+	slave.Restart(slave.Disk)
+	master.Shutdown()
+	slave.Promote(2, 2)
+	expect(slave)
+}
+
+func TestRecreatedQueueDoesNotGetTheMovedMessages(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk, WithLightQueues())
+	// These letters keep the file from being rewritten.
+	b.Admin.MustSend(SendHeader("Other", 0, ""), make([]byte, 20_000))
+	for range 3 {
+		b.Admin.MustCall(wire.RequestConsumerSendMsgBack, SendBackOf("other", int64(b.Admin.First("Other", 0).PhyOffset), -1), "")
+	}
+	leaveAllKinds(b)
+	fillDisk(disk, 87)
+	b.AwaitRetention(1)
+	fillDisk(disk, 0)
+	b.Admin.DeleteTopic("T")
+	b.Admin.DeleteTopic("%LMQ%a")
+	b.Admin.Put("T", "k=new k=new k=new k=new")
+	b.Admin.SendLight("new", "%LMQ%a")
+	b.Admin.SendLight("new", "%LMQ%a")
+	end := b.Store.Wrote()
+	b.Admin.FillLog(b)
+	b.Persist()
+	fillDisk(disk, 87)
+	b.AwaitRetention(end)
+
+	for range 2 {
+		testutil.Equal(t, "the first offset of the topic", b.Store.Queue("T", 0).First(), 6)
+		testutil.Eventually(t, "the first offset of the light queue", func() bool {
+			return b.Store.LookupQueue([]byte("%LMQ%a"), 0).First() == 2
+		})
+		testutil.Equal(t, "the letters", b.Monitor().PendingDeadLetters("other"), 3)
+		b.Restart(disk.Kill())
+	}
+}
+
+func TestCorruptRecordIsListedAndItsNeighboursAreMoved(t *testing.T) {
+	t.Parallel()
+	for _, where := range []string{"in the log", "in the moved file"} {
+		t.Run(where, func(t *testing.T) {
+			t.Parallel()
+			disk := faultfs.New()
+			b := startSmall(t, disk)
+			b.Admin.Put("T", "k=before k=corrupt")
+			lagBehind(b)
+			damage := func(path string) {
+				content, err := sysio.ReadFile(disk, path)
+				testutil.Must(t, err)
+				flipByte(t, disk, path, int64(strings.Index(string(content), "corrupt")))
+			}
+			if where == "in the log" {
+				damage("/data/commitlog/" + FirstFile)
+			}
+			fillDisk(disk, 87)
+			b.Persist()
+			b.AwaitRetention(1)
+			if where != "in the log" {
+				damage(movedDir + "/" + FirstFile)
+			}
+			testutil.Equal(t, "the message before it", string(b.Admin.At("T", 0, 0).Body), "before")
+			testutil.Equal(t, "the message after it", string(b.Admin.At("T", 0, 1).Body), "owed")
+			testutil.Contains(t, "the losses", strings.Join(b.Store.Losses().List(), "\n"), "corrupt")
+		})
+	}
+}
+
+// Each log file has a few owed messages, which together take a twentieth of the disk.
+func TestFewOwedMessagesNeverFillASmallDisk(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		const diskBytes, rounds = 16 << 20, 3200
+		disk := faultfs.New()
+		disk.SetCapacity(diskBytes, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false"))
+		b.Admin.CreateTopic("Quiet", 1)
+		b.UpdateGroup(`{"groupName":"g"}`)
+		commitOffset(b.Admin, "g", "Quiet", 0)
+		half := Transactional{Client: b.Admin}.Begin("Tx", 0, "half", "")
+		var want []string
+		for i := range rounds {
+			b.Admin.MustSend(SendHeader("Busy", 0, ""), make([]byte, 50_000))
+			want = append(want, fmt.Sprint(i))
+			b.Admin.MustSend(SendHeader("Quiet", 0, ""), []byte(want[i]))
+			time.Sleep(2 * time.Millisecond)
+		}
+		if begin := b.Store.MinPhy(); begin < 8*diskBytes {
+			t.Errorf("the log begins at %d", begin)
+		}
+		testutil.Equal(t, "the owed messages", b.Admin.Drain("Quiet", 0, 0, rounds), want)
+		testutil.Equal(t, "the code of the commit", commitHalf(Transactional{Client: b.Admin}, half).Code, 0)
+		files, err := disk.ReadDir(movedDir)
+		if testutil.Must(t, err); len(files) > 60 {
+			t.Errorf("%d bytes are in %d files", b.Store.Retention().MovedBytes, len(files))
+		}
+
+		commitOffset(b.Admin, "g", "Quiet", rounds)
+		time.Sleep(2 * time.Minute)
+		testutil.Equal(t, "moved bytes at the end", b.Store.Retention().MovedBytes, 0)
+		testutil.Equal(t, "the first offset", b.Store.Queue("Quiet", 0).First() > message.QueueOffset(rounds/2), true)
+		testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
+	})
+}
