@@ -1,6 +1,7 @@
 package broker_test
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -266,4 +268,66 @@ func TestFewOwedMessagesNeverFillASmallDisk(t *testing.T) {
 		testutil.Equal(t, "the first offset", b.Store.Queue("Quiet", 0).First() > message.QueueOffset(rounds/2), true)
 		testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
 	})
+}
+
+// The listener fails for every message until the disk is full, and then works again.
+func TestDiskThatIsFullOfRetriesDrains(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		disk.SetCapacity(64<<20, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false", "mappedFileSizeCommitLog=4194304", "messageDelayLevel=1m 2m 3m"))
+		c := b.Admin
+		c.CreateTopic("T", 1)
+		b.UpdateGroup(`{"groupName":"g"}`)
+		commitOffset(c, "g", "T", 0)
+		var sent, failed int64
+		for rejections := 0; rejections < 20; time.Sleep(10 * time.Millisecond) {
+			if c.Send(SendHeader("T", 0, ""), make([]byte, 50_000)).Code == 0 {
+				sent++
+			}
+			if failed == sent {
+				rejections++
+				continue
+			}
+			// The later retries are due first, so the oldest file does not free itself.
+			sendBack := SendBackOf("g", int64(c.At("T", 0, failed).PhyOffset), 3-int32(min(failed/400, 2)))
+			if c.Call(wire.RequestConsumerSendMsgBack, sendBack, nil).Code != 0 {
+				rejections++
+				continue
+			}
+			failed++
+			commitOffset(c, "g", "T", failed)
+		}
+		testutil.Equal(t, "more than two thirds of the disk are retries", failed*50_000 > 64<<20/3*2, true)
+
+		commitOffset(c, "g", "T", sent)
+		for consumed, deadline := int64(0), time.Now().Add(20*time.Minute); consumed < failed; time.Sleep(time.Second) {
+			if time.Now().After(deadline) {
+				t.Fatalf("%d of %d retries were delivered: %v", consumed, failed, b.Store.AppendError())
+			}
+			if q := b.Store.LookupQueue([]byte("%RETRY%g"), 0); q != nil && int64(q.Max()) > consumed {
+				testutil.Equal(t, "the size of a retry", len(c.At("%RETRY%g", 0, consumed).Body), 50_000)
+				consumed = int64(q.Max())
+				commitOffset(c, "g", "%RETRY%g", consumed)
+			}
+		}
+		time.Sleep(time.Minute)
+		c.MustSend(SendHeader("T", 0, ""), []byte("again"))
+		testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
+	})
+}
+
+func TestGroupCanBeDeletedWhileAllReplicasAreFull(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsReplica(), With(pendingSettings...), With("allAckInSyncStateSet=true")).Pair()
+	lagBehindEverything(master)
+	for _, b := range []*Broker{master, slave} {
+		fillDisk(b.Disk.(*faultfs.FS), 99)
+		testutil.Eventually(t, "the full disk", func() bool { return errors.Is(b.Store.Health(), store.ErrDiskFull) })
+	}
+	master.Admin.MustCall(wire.RequestDeleteSubscriptionGroup,
+		wire.DeleteSubscriptionGroupRequestHeader{GroupName: "g", CleanOffset: true}, "")
+	testutil.Eventually(t, "the slave's copy of the deletion", func() bool { return slave.Monitor().FindGroup("g") == nil })
+	expectLogFreed(master)
 }

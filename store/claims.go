@@ -115,8 +115,8 @@ func (c *claim) owedOf(entries []moved.Entry) []moved.Entry {
 	return owed
 }
 
-// estimateBytes estimates the size of the claims in the log, from so many samples of each range.
-// It is 0 only without a claim.
+// estimateBytes estimates the size that the claims would have once they are moved, from so many
+// samples of each range. It is 0 only without a claim.
 func estimateBytes(claims []*claim, samples int) (bytes int64) {
 	for _, c := range claims {
 		all := func(message.QueueOffset, Unit) bool { return true }
@@ -142,7 +142,7 @@ func (c *claim) sampleBytes(from, to message.QueueOffset, samples int, selects f
 		n, _ := c.queue.ReadUnits(units[:min(sampleUnits, to-at)], at) // an error shows when the messages are moved
 		for i, u := range units[:n] {
 			if !u.Hidden() && selects(at+message.QueueOffset(i), u) {
-				bytes += int64(u.Size)
+				bytes += (&moved.Entry{Unit: u}).Bytes()
 			}
 		}
 		count += int64(n)

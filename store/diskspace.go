@@ -50,7 +50,7 @@ type diskUse struct {
 	moveRoom   int64 // the bytes that a move can write beside the log
 	totalBytes int64 // of the log's partition
 	full       bool  // above the limit for sends
-	exhausted  bool  // above the limit for draining too
+	past       base.RoomPast
 	// short is set while there is too little space to resume rejected sends.
 	short *DiskFullError
 }
@@ -58,7 +58,8 @@ type diskUse struct {
 // measureDisk returns the disk usage as it will be once pendingFree bytes of the log are freed. On
 // error, path identifies the partition that failed.
 func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
-	worst := diskUse{known: true, forceRoom: math.MaxInt64, rejectRoom: math.MaxInt64}
+	worst := diskUse{known: true, forceRoom: math.MaxInt64, rejectRoom: math.MaxInt64,
+		past: base.RoomPast{Retries: math.MaxInt64, Deliveries: math.MaxInt64}}
 	set := s.set.Current()
 	resume := base.DiskLimit{Percent: set.Reject.Percent - resumePercent, FloorBytes: set.Reject.FloorBytes / 4 * 5}
 	for i, dir := range []string{s.LogDir(), s.set.QueueDir} {
@@ -70,7 +71,7 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			worst.totalBytes = u.Total
 		}
 		// The moved records are beside the queues. Some network file systems report no size.
-		worst.moveRoom = max(u.Usable-min(moveMarginBytes, u.Total/200), 0)
+		worst.moveRoom = max(u.Usable-min(base.MoveMarginBytes, u.Total/200), 0)
 		if u.Used+u.Usable <= 0 {
 			worst.moveRoom = math.MaxInt64
 		}
@@ -94,7 +95,8 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			enough := sysio.Usage{Total: u.Total, Used: u.Used - lacking, Usable: u.Usable + lacking}
 			worst.short.ResumePct = enough.UsedPercent()
 		}
-		worst.exhausted = worst.exhausted || set.Reject.ForDraining().Room(u) < 0
+		past := set.Reject.Past(u, s.set.SegmentBytes)
+		worst.past = base.RoomPast{Retries: min(worst.past.Retries, past.Retries), Deliveries: min(worst.past.Deliveries, past.Deliveries)}
 		if pct := u.UsedPercent(); pct > worst.pct {
 			worst.path = dir
 			worst.pct = pct
@@ -123,7 +125,7 @@ func (s *Store) checkDisk() {
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
 	s.noteRoom(allocated, &worst)
-	s.log.SetExhausted(worst.exhausted)
+	s.log.SetRoomPast(worst.past)
 	if worst.forceRoom < 0 {
 		s.cleaner.makeSpace()
 	}

@@ -18,8 +18,6 @@ const (
 	moveStepBytes     = 16 << 20
 	unitsPerRead      = 512
 	prefetchedEntries = 256
-	// moveMarginBytes is the free space that a move leaves for the queues and the state files.
-	moveMarginBytes = 1 << 20
 	// unreadableMax is for how long the reads of an owed record must fail before it is given up.
 	unreadableMax = time.Minute
 	// smallMovedFileBytes is the size below which moved files are joined.

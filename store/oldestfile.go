@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/store/format"
+	"peregrine/store/internal/base"
 )
 
 // This file gathers the facts about the oldest log file, and carries out the verdict of decide.
@@ -18,7 +19,9 @@ func (c *cleaner) pressure() pressure { return c.pressureOf(c.disk()) }
 
 func (c *cleaner) pressureOf(disk diskUse) pressure {
 	set := c.set()
-	return pressure{forcing: set.Forcing, needsSpace: disk.forceRoom < 0, exceedsOwedRatio: set.IsUsedPctSet && disk.pct > set.UsedPct}
+	return pressure{forcing: set.Forcing, needsSpace: disk.forceRoom < 0,
+		blocksConsumers:  disk.known && disk.past.Retries < base.AllocationEnd(1, c.s.set.SegmentBytes),
+		exceedsOwedRatio: set.IsUsedPctSet && disk.pct > set.UsedPct}
 }
 
 // factsOfAge returns the facts about f that are cheap to know, and enough for facts.mayGo.

@@ -117,7 +117,7 @@ func (s *sweeper) visit(f *moved.File, end message.PhyOffset) error {
 		s.noteLost(f.Path, givesUp, portions, countIn(entries))
 	}
 	kept := owedEntries(entries, claims)
-	if !isSmall && !losesSome && !isWorthRewriting(f.Size(), bytesOf(kept), s.pressure().needsSpace) {
+	if !isSmall && !losesSome && !isWorthRewriting(f.Size(), bytesOf(kept), s.pressure()) {
 		return s.flush()
 	}
 	isTooLarge := bytesOf(s.kept)+bytesOf(kept) > 2*s.smallFileBytes() || len(s.kept)+len(kept) > moved.FileEntriesMax
@@ -133,8 +133,8 @@ func (s *sweeper) visit(f *moved.File, end message.PhyOffset) error {
 }
 
 // isWorthRewriting bounds the work of rewriting a file again and again while a group reads it.
-func isWorthRewriting(fileBytes, keptBytes int64, needsSpace bool) bool {
-	return 2*keptBytes <= fileBytes || (needsSpace && 8*keptBytes <= 7*fileBytes)
+func isWorthRewriting(fileBytes, keptBytes int64, p pressure) bool {
+	return 2*keptBytes <= fileBytes || (p.needsSpace && 8*keptBytes <= 7*fileBytes) || (p.blocksConsumers && 32*keptBytes <= 31*fileBytes)
 }
 
 // smallFileBytes is the size below which files are joined, so that their number stays small.

@@ -20,6 +20,8 @@ type pressure struct {
 	forcing base.Forcing
 	// needsSpace means that the disk is above diskSpaceCleanForciblyRatio.
 	needsSpace bool
+	// blocksConsumers means that even retries are rejected, so that waiting may never free space.
+	blocksConsumers bool
 	// exceedsOwedRatio means that the user has set diskMaxUsedSpaceRatio, and the disk is above it.
 	exceedsOwedRatio bool
 }
@@ -62,9 +64,12 @@ func (f facts) mayGo() bool { return f.isExpired || f.isUrgent() }
 
 // canMove reports whether moving so many bytes out of the file is possible and frees space. A file
 // that is mostly owed is moved only to get at the space behind it. Otherwise a disk that is full of
-// owed messages would be copied for nothing.
+// owed messages would be copied for nothing. Once consumers are blocked, a small gain is enough.
 func (f facts) canMove(bytes int64) bool {
 	freesSpace := 2*bytes <= f.fileBytes || 8*f.owedInLogBytes <= 7*f.logBytes
+	if f.blocksConsumers {
+		freesSpace = freesSpace || bytes <= f.fileBytes/32*31 || f.logBytes-f.owedInLogBytes >= f.fileBytes/8
+	}
 	return bytes == 0 || (bytes <= f.moveRoom && freesSpace)
 }
 

@@ -16,12 +16,14 @@ func TestDecide(t *testing.T) {
 		forced    change = func(f *facts) { f.forcing = base.ForceAlways }
 		notForced change = func(f *facts) { f.forcing = base.ForceNever }
 		noRoom    change = func(f *facts) { f.moveRoom = 0 }
+		blocked   change = func(f *facts) { f.blocksConsumers = true }
 		older     change = func(f *facts) { f.canGiveUpMoved = true }
 
 		fewUnread  change = func(f *facts) { f.owedBytes += 10 }
 		fewPending change = func(f *facts) { f.owedBytes += 10; f.pendingBytes += 10 }
 		allUnread  change = func(f *facts) { f.owedBytes, f.owedInLogBytes = 990, 9900 }
 		allPending change = func(f *facts) { allUnread(f); f.pendingBytes = 990 }
+		someIsFree change = func(f *facts) { f.owedInLogBytes = 9700 }
 		restIsFree change = func(f *facts) { f.owedInLogBytes = 990 }
 	)
 	keeps, deletes := verdict{}, verdict{deletes: true}
@@ -52,6 +54,9 @@ func TestDecide(t *testing.T) {
 		"owed log, expired and full":             {[]change{expired, full, allUnread, fewPending}, losesUnread},
 		"owed log with older moved messages":     {[]change{expired, full, allUnread, older}, keeps},
 		"pending log, full disk":                 {[]change{full, allPending}, keeps},
+		"pending log, consumers blocked":         {[]change{full, blocked, allPending}, keeps},
+		"little to gain":                         {[]change{full, allPending, someIsFree}, keeps},
+		"little to gain, consumers blocked":      {[]change{full, blocked, allPending, someIsFree}, deletes},
 		"pending log, expired and full":          {[]change{expired, full, allPending}, losesAll},
 		"pending log, forced":                    {[]change{full, forced, allPending}, losesAll},
 		"pending log, forced and only expired":   {[]change{expired, forced, allPending}, keeps},

@@ -31,8 +31,8 @@ type allocator struct {
 
 	origin message.PhyOffset // the write offset at start-up
 	needed atomic.Int64      // the furthest log offset that an append has waited for, even in vain
-	// draining and urgent are the same for the last record that had at least this priority.
-	draining, urgent atomic.Int64
+	// These are the same for the last record that had at least this priority.
+	retrying, draining, urgent atomic.Int64
 	// pastLimit is how much has been allocated for urgent records since both disk limits were
 	// reached.
 	pastLimit int64
@@ -249,6 +249,16 @@ func (a *allocator) createIn(dir string, start message.PhyOffset) (*mappedFile, 
 	return f, nil
 }
 
+// roomPast returns the room behind the limit for sends that the record which waits at end may use.
+func (a *allocator) roomPast(limit base.DiskLimit, dir string, end message.PhyOffset) int64 {
+	u, _ := a.l.fsys.DiskUsage(dir) // unknown usage passes, as in DiskLimit.Check
+	room := limit.Past(u, a.l.set.SegmentBytes)
+	if int64(end) < a.draining.Load() {
+		return room.Deliveries
+	}
+	return room.Retries
+}
+
 // extend allocates one step from end, the end of the allocated space, towards want.
 func (a *allocator) extend(end, want message.PhyOffset) error {
 	l := a.l
@@ -260,9 +270,9 @@ func (a *allocator) extend(end, want message.PhyOffset) error {
 	// can take the next file.
 	limit, dir := l.set.Current().Reject, l.set.EmptiestLogDir(l.fsys)
 	room, err := limit.Check(l.fsys, dir, least-have)
-	if err != nil && int64(end) < a.draining.Load() {
+	if err != nil && int64(end) < a.retrying.Load() {
 		room = 0
-		if _, beyond := limit.ForDraining().Check(l.fsys, dir, least-have); beyond == nil {
+		if a.roomPast(limit, dir, end) >= least-have {
 			err = nil
 		}
 	}

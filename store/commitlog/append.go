@@ -29,8 +29,8 @@ type Message struct {
 	// Accepted exempts a copy of a stored message from maxMessageSize, which may have been lowered.
 	Accepted bool
 	// Drains marks a record without which consumers could not work off a full disk, such as a
-	// retry, a due message or a commit. It may pass the disk limit for sends, up to
-	// base.DiskLimit.ForDraining.
+	// retry, a due message or a commit. It may pass the disk limit for sends, as far as
+	// base.RoomPast allows for its Purpose.
 	Drains bool
 	// Urgent lets a small record of the broker's own pass that second limit too, so that a full
 	// broker can still be administered. Such records share urgentBytesMax.
@@ -44,7 +44,7 @@ type Message struct {
 	// Count is the number of messages in a batch record, and otherwise 0. Its PropertiesSuffix must
 	// end in InnerBase, and is modified.
 	Count int16
-	// Purpose and Account say who pays for the record, and how. Append ignores them.
+	// Purpose and Account say who pays for the record, and how. Append ignores Account.
 	Purpose account.Purpose
 	Account account.ID
 	// Light is nil unless the record is for light message queues; see SetLight.
@@ -70,7 +70,8 @@ type priority uint8
 
 const (
 	ordinary priority = iota
-	draining          // see Message.Drains
+	retrying          // the copy of a failed message; see Message.Drains
+	draining          // any other record with Message.Drains
 	urgent            // see Message.Urgent
 )
 
@@ -78,6 +79,8 @@ func (m *Message) priority() priority {
 	switch {
 	case m.Urgent:
 		return urgent
+	case m.Drains && (m.Purpose == account.SentBack || m.Purpose == account.Sent):
+		return retrying
 	case m.Drains:
 		return draining
 	}
@@ -308,7 +311,7 @@ func (l *CommitLog) reserveFile(n int64, rank priority) error {
 }
 
 func (l *CommitLog) mayPassLimit(rank priority) bool {
-	return rank == urgent || (rank == draining && !l.isExhausted.Load())
+	return rank == urgent || (rank == draining && !l.refusesDeliveries.Load()) || (rank == retrying && !l.refusesRetries.Load())
 }
 
 // hasSpace reports whether the space for the next n bytes is allocated. The caller holds mu.
@@ -346,6 +349,9 @@ func (l *CommitLog) awaitSpace(n int64, rank priority) error {
 	}
 	needed := int64(from) + n + message.BlankBytes
 	l.alloc.needed.Store(max(l.alloc.needed.Load(), needed))
+	if rank >= retrying {
+		l.alloc.retrying.Store(needed)
+	}
 	if rank >= draining {
 		l.alloc.draining.Store(needed)
 	}

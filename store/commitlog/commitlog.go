@@ -102,7 +102,7 @@ type CommitLog struct {
 	// usesPwrite says how records are appended; see pwrite.go. It is stored under mu.
 	usesPwrite atomic.Bool
 
-	isExhausted atomic.Bool // see SetExhausted
+	refusesRetries, refusesDeliveries atomic.Bool // see SetRoomPast
 
 	gateMu      sync.Mutex // guards the causes; leaf
 	closed      bool
@@ -361,9 +361,12 @@ func (l *CommitLog) SetDispatchError(err error) {
 	l.setCause(&l.dispatchErr, err)
 }
 
-// SetExhausted says whether the disk is above base.DiskLimit.ForDraining. Records that drain must
-// then leave even the allocated space alone, because urgent records have paid for it.
-func (l *CommitLog) SetExhausted(exhausted bool) { l.isExhausted.Store(exhausted) }
+// SetRoomPast passes on a measurement of the disk. Records whose room is used up must leave even
+// the allocated space alone, because records of a higher priority have paid for it.
+func (l *CommitLog) SetRoomPast(room base.RoomPast) {
+	l.refusesRetries.Store(room.Retries < 0)
+	l.refusesDeliveries.Store(room.Deliveries < 0)
+}
 
 // SetDiskFull rejects appends with err until it is called with nil.
 func (l *CommitLog) SetDiskFull(err error) { l.setCause(&l.full, err) }

@@ -96,6 +96,7 @@ func (l *CommitLog) RawSyncEnd() message.PhyOffset { return l.rawSyncEnd }
 type rawSpan struct {
 	bytes, padding int
 	endsFile       bool
+	hasMessages    bool              // and not only state records
 	storeTime      message.Millis    // of the last record
 	stepped        bool              // the first record is much older than the one before
 	mustSync       message.PhyOffset // see RawSyncEnd; 0 if no record asks for it
@@ -146,7 +147,9 @@ func (l *CommitLog) validateRaw(p []byte, at message.PhyOffset) (s rawSpan, err 
 			s.stepped = true
 			s.storeTime = v.StoreTimestamp
 		}
-		if v.Flag == message.FlagSynced && string(v.Topic) == message.StateLogTopic {
+		isState := string(v.Topic) == message.StateLogTopic
+		s.hasMessages = s.hasMessages || !isState
+		if v.Flag == message.FlagSynced && isState {
 			s.mustSync = at + message.PhyOffset(v.Size)
 		}
 		s.bytes = s.bytes + gap + int(v.Size)
@@ -170,7 +173,13 @@ func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
 	}
 	// The master writes past its disk limit while its consumers drain it. A slave with a disk of
 	// the same size must be able to follow, or it would never learn of their progress.
-	if err := l.reserveFile(records, draining); err != nil {
+	// Beyond that, the slave must still get the change with which an administrator frees the disk,
+	// and the last messages before it.
+	rank := draining
+	if !s.hasMessages || l.hasSpace(records) {
+		rank = urgent
+	}
+	if err := l.reserveFile(records, rank); err != nil {
 		return err
 	}
 	if l.usesPwrite.Load() {

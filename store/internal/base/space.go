@@ -29,12 +29,32 @@ func (d DiskLimit) Room(u sysio.Usage) int64 {
 
 const unlimited = 1 << 60
 
-// ForDraining returns the limit for the records that consumers need in order to work off a full
-// disk, given that d is the limit for sends. It leaves a fifth of the remaining space for the
-// queues, the state files and an administrator's changes.
-func (d DiskLimit) ForDraining() DiskLimit {
-	return DiskLimit{Percent: d.Percent + (100-d.Percent)*4/5, FloorBytes: d.FloorBytes / 5}
+// RoomPast is the room for the records that may pass the limit for sends, because consumers need
+// them to work off a full disk. Each is negative once it is used up.
+type RoomPast struct {
+	// Retries is for the copies of failed messages. It ends before Deliveries does. Otherwise the
+	// retries would leave no space in which they could be delivered.
+	Retries    int64
+	Deliveries int64
 }
+
+// Past divides the space behind d, which is the limit for sends. The end of that space is left to
+// retention, which may have to move all messages of a log file before it can delete the file. The
+// queues, the state files and an administrator's changes need some of it too.
+func (d DiskLimit) Past(u sysio.Usage, logFileBytes int64) RoomPast {
+	room := d.Room(u)
+	if room == unlimited {
+		return RoomPast{unlimited, unlimited}
+	}
+	behind := u.Usable - room
+	forRetention := max(behind/5, min(logFileBytes+MoveMarginBytes, behind/10*7))
+	forDeliveries := min(logFileBytes, (behind-forRetention)/2)
+	return RoomPast{Retries: u.Usable - forRetention - forDeliveries, Deliveries: u.Usable - forRetention}
+}
+
+// MoveMarginBytes is the free space that a move of owed messages leaves for the queues and the
+// state files.
+const MoveMarginBytes = 1 << 20
 
 // Exceeded describes a partition on which n more bytes do not fit within the limit.
 func (d DiskLimit) Exceeded(path string, u sysio.Usage, n int64) *DiskFullError {
