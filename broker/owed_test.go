@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -489,6 +490,35 @@ func TestCleanFileForciblyEnableKeepsItsMeaning(t *testing.T) {
 	}
 }
 
+// runFor lets time pass while the broker runs, and then restarts the broker.
+func runFor(b *Broker, d time.Duration) {
+	b.T.Helper()
+	machine, isSkewed := b.Disk.(SkewedMachine)
+	if !isSkewed {
+		machine.FS = b.Disk
+	}
+	machine.Further = new(atomic.Int64)
+	b.Restart(machine)
+	b.Settle()
+	machine.Further.Store(int64(d))
+	b.Admin.Put("Clock", "k=tick")
+	b.Restart(SkewedMachine{FS: machine.FS, Ahead: machine.Ahead + d})
+}
+
+func TestDowntimeDoesNotCountForTheSevenDaysOfAGroup(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk)
+	lagBehind(b)
+	runFor(b, 5*day)
+	b.Restart(SkewedMachine{FS: disk, Ahead: 13 * day})
+	expectMoved(b)
+	runFor(b, 2*day-time.Hour)
+	expectMoved(b)
+	runFor(b, 2*time.Hour)
+	expectLogFreed(b)
+}
+
 func TestRestartsDoNotChangeTheSevenDaysOfAGroup(t *testing.T) {
 	t.Parallel()
 	for _, name := range []string{"pull", "pop", "lite topic with an offset", "lite topic of a wildcard group"} {
@@ -498,12 +528,12 @@ func TestRestartsDoNotChangeTheSevenDaysOfAGroup(t *testing.T) {
 			b := startSmall(t, disk)
 			owedCases[name](b)
 			b.Admin.FillLog(b)
-			for _, ahead := range []time.Duration{4 * day, 7*day - time.Hour} {
-				b.Restart(SkewedMachine{FS: disk, Ahead: ahead})
-				expectMoved(b)
-				disk = disk.Kill()
-			}
-			b.Restart(SkewedMachine{FS: disk, Ahead: 7*day + time.Hour})
+			runFor(b, 4*day)
+			expectMoved(b)
+			b.Restart(SkewedMachine{FS: disk.Kill(), Ahead: 4 * day})
+			runFor(b, 3*day-time.Hour)
+			expectMoved(b)
+			runFor(b, 2*time.Hour)
 			expectLogFreed(b)
 		})
 	}
@@ -515,9 +545,9 @@ func TestMemberRenewsTheSevenDaysOfItsGroup(t *testing.T) {
 	disk := faultfs.New()
 	b := startSmall(t, disk)
 	lagBehind(b)
-	b.Restart(SkewedMachine{FS: disk, Ahead: 6 * day})
+	runFor(b, 6*day)
 	b.Parts().Offsets.ReviewActivity(func(group, _ string) bool { return group == "g" })
-	b.Restart(SkewedMachine{FS: disk, Ahead: 12 * day})
+	runFor(b, 6*day)
 	expectMoved(b)
 }
 
@@ -541,7 +571,7 @@ func TestGroupIsActiveForFileReservedTimeIfThatIsLonger(t *testing.T) {
 	disk := faultfs.New()
 	b := startSmall(t, disk, With("fileReservedTime=720"))
 	lagBehind(b)
-	b.Restart(SkewedMachine{FS: disk, Ahead: 29 * day})
+	runFor(b, 29*day)
 	fillDisk(disk, 87)
 	expectMoved(b)
 }
@@ -556,11 +586,11 @@ func TestGroupOfATakeoverIsActiveFromThatStart(t *testing.T) {
 	if err := sysio.ReplaceWith(disk, "/data/config/consumerOffset.json", sysio.FileMode, []byte(apacheOffsets)); err != nil {
 		t.Fatal(err)
 	}
-	for _, ahead := range []time.Duration{30 * day, 36 * day} {
-		b.Restart(SkewedMachine{FS: disk, Ahead: ahead})
-		expectMoved(b)
-	}
-	b.Restart(SkewedMachine{FS: disk, Ahead: 38 * day})
+	b.Restart(SkewedMachine{FS: disk, Ahead: 30 * day})
+	expectMoved(b)
+	runFor(b, 6*day)
+	expectMoved(b)
+	runFor(b, 2*day)
 	expectLogFreed(b)
 }
 

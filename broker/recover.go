@@ -30,6 +30,9 @@ func (b *Broker) Recover(report store.RecoveryReport) error {
 	if err := b.state.Recover(); err != nil {
 		return err
 	}
+	// The last record is the last proof that the broker was running. Taking an idle time for
+	// downtime only keeps messages longer.
+	b.offsets.SkipDowntime(b.store.Now() - b.store.LastStoreTime())
 	if err := b.recoverLite(); err != nil {
 		return fmt.Errorf("opening the store of lite topics: %w", err)
 	}

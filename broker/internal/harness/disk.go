@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"sync/atomic"
@@ -20,12 +21,18 @@ import (
 type SkewedMachine struct {
 	sysio.FS
 	Ahead time.Duration
+	// Further, unless it is nil, is added to Ahead, so that a test can set the clock of a running
+	// broker.
+	Further *atomic.Int64
 }
 
 // clockOf returns the clock of the machine with a disk, or nil for the system's.
 func clockOf(disk sysio.FS) func() message.Millis {
 	if m, ok := disk.(SkewedMachine); ok {
-		return func() message.Millis { return Now() + message.Millis(m.Ahead.Milliseconds()) }
+		further := cmp.Or(m.Further, new(atomic.Int64))
+		return func() message.Millis {
+			return Now() + message.Millis((m.Ahead + time.Duration(further.Load())).Milliseconds())
+		}
 	}
 	return nil
 }

@@ -40,14 +40,36 @@ func (t *Table) ReviewActivity(hasMember func(group, topic string) bool) {
 		p.mu.Lock()
 		// A time in the future is from a clock that was ahead, and would never end.
 		if isAttended || p.isUsed || p.activeAt == 0 || p.activeAt > now {
-			p.activeAt = now
 			p.isUsed = false
-			p.lacksActivityEntry = true
-			t.file.Touch()
-			t.unlogged.add(p, false)
+			t.renewActivity(p, now)
 		}
 		p.mu.Unlock()
 	}
+}
+
+// SkipDowntime moves the times of activity forward by the time for which the broker was stopped. No
+// consumer could connect meanwhile, so that time says nothing about the groups.
+func (t *Table) SkipDowntime(downtime message.Millis) {
+	if downtime < activityStep {
+		return
+	}
+	now := t.now()
+	for _, each := range t.filter(func(Pair) bool { return true }) {
+		p := each.offsets
+		p.mu.Lock()
+		if p.activeAt != 0 {
+			t.renewActivity(p, min(p.activeAt+downtime, now))
+		}
+		p.mu.Unlock()
+	}
+}
+
+// renewActivity requires p.mu.
+func (t *Table) renewActivity(p *pair, at message.Millis) {
+	p.activeAt = at
+	p.lacksActivityEntry = true
+	t.file.Touch()
+	t.unlogged.add(p, false)
 }
 
 // IsActive reports whether a group has offsets in a topic, and has had a member or a commit there

@@ -53,9 +53,7 @@ func (t *Table) setFilter(key, filter string, mode addMode) {
 	memory.Add(p.owner, added)
 	t.file.Touch()
 	if mode != logged {
-		p.activeAt = t.now()
-		p.lacksActivityEntry = true
-		t.unlogged.add(p, false)
+		t.renewActivity(p, t.now())
 	}
 }
 
