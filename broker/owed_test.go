@@ -129,6 +129,27 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 			testutil.Equal(b.T, "the dead letter", b.Admin.Drain("%DLQ%g", 0, 0, 1)[0], "owed")
 		}
 	},
+	"broadcasting member that is behind another": func(b *Broker) func() {
+		b.Admin.Put("T", "k=first")
+		b.Settle()
+		var members []*Client
+		for _, id := range []string{"slow", "fast"} {
+			member := b.Connect()
+			member.Request(wire.RequestHeartBeat, []byte(`{"clientID":"`+id+`","consumerDataSet":[{"groupName":"g",`+
+				`"consumeType":"CONSUME_PASSIVELY","messageModel":"BROADCASTING",`+
+				`"subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
+			members = append(members, member)
+		}
+		members[0].Pull(PullAs("g", "T"))
+		b.Admin.Put("T", "k=owed")
+		b.Settle()
+		members[1].Pull(PullAs("g", "T"))
+		return func() {
+			next := PullAs("g", "T")
+			next.QueueOffset = 1
+			testutil.Equal(b.T, "the message", string(Records(b.T, members[0].Pull(next).Body)[0].Body), "owed")
+		}
+	},
 	"retry that has no offset yet": func(b *Broker) func() {
 		b.Admin.CreateTopic("T", 1)
 		b.UpdateGroup(`{"groupName":"g"}`)

@@ -199,9 +199,17 @@ func (b *Broker) forgetAbsentGroups() {
 	if b.pulled.Bytes() <= bytesMax {
 		return
 	}
-	for _, group := range b.pulled.Groups() {
-		if isAbsent(group) {
-			b.pulled.RemoveGroup(group)
+	members := map[string]bool{}
+	for _, name := range b.pulled.Groups() {
+		group, _, isMember := offsets.SplitMemberName(name)
+		if isMember && !members[group] {
+			members[group] = true
+			for _, c := range b.clients.Consumers(group) {
+				members[string(offsets.AppendMemberName(nil, group, uint64(c.Conn)))] = true
+			}
+		}
+		if isAbsent(group) || (isMember && !members[name]) {
+			b.pulled.RemoveGroup(name)
 		}
 	}
 }

@@ -97,6 +97,9 @@ func (s *Service) MemoryWindow() int64 {
 	return s.memoryBytes / 100 * int64(s.config.Load().AccessMessageInMemoryMaxRatio)
 }
 
+// memberNameBytes is enough for the longest name of a group and the id of a connection.
+const memberNameBytes = 280
+
 // Delivered records that res was sent to the consumer: it updates the group's pull offset and the
 // traffic statistics.
 //
@@ -114,6 +117,11 @@ func (s *Service) Delivered(r *Request, res *Result) {
 			From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, IsRewind: r.rewound != StatusFound,
 			Reader: uint32(r.Conn), ResetClient: resetClient,
 		})
+		if online := s.clients.LookupGroup(r.group.NameBytes()); online != nil && online.Broadcasting() {
+			var name [memberNameBytes]byte
+			member := offsets.AppendMemberName(name[:0], r.group.Name(), uint64(r.Conn))
+			s.pulled.Advance(r.Account, member, r.topic.NameBytes(), r.id, offsets.Pull{From: r.Offset, Next: res.Next})
+		}
 	}
 	if res.Messages == 0 {
 		return

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"peregrine/broker/lite"
-	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
@@ -106,14 +105,11 @@ func (t *Tracker) firstUnconsumed(group string, topic *topics.Topic, id message.
 		return p.Queue, p.End
 	}
 	online := t.Clients.LookupGroup([]byte(group))
-	pullsItself := online != nil && (online.Broadcasting() || online.Settings().ConsumeType == wire.ConsumeActively)
-	// A simple consumer of gRPC has the same consume type, but it pops.
-	isGRPC := func(c clients.Client) bool { return c.SDK != "" }
-	pullsItself = pullsItself && !slices.ContainsFunc(t.Clients.Consumers(group), isGRPC)
+	pullsItself := t.pullsItself(group)
 	if !p.HasOffset && (online == nil || pullsItself) && t.Offsets.IsNew([]byte(group), topic.NameBytes()) {
 		// A member that broadcasts, or that keeps its offsets elsewhere, never commits. Its last
 		// pull is all that the broker knows of its progress.
-		if pulled, ok := t.Pulled.Query([]byte(group), topic.NameBytes(), id); ok && pullsItself {
+		if pulled, ok := t.slowestPull(group, topic, id); ok && pullsItself {
 			return p.Queue, pulled
 		}
 		return p.Queue, p.End

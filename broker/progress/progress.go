@@ -6,6 +6,7 @@
 //	queue.go     a group's offsets in one queue
 //	activity.go  whether a group is active on a topic
 //	filters.go   which messages a group wants
+//	pulls.go     what the pulls tell of a group that does not commit
 //	owed.go      the messages that retention must keep for the groups
 //
 // It has no state of its own, and computes each answer from the broker's tables.
