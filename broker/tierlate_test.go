@@ -2,13 +2,18 @@ package broker_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/tiered"
 	"peregrine/store/tiered/objstore"
 	"peregrine/store/tiered/tiertest"
@@ -188,4 +193,20 @@ func TestOwnClaimTakesNoRoundsBack(t *testing.T) {
 		syncTier(r.b)
 		r.ExpectAll("T", "a b")
 	}
+}
+
+func TestUploadsAreRepeatedAfterTheTierWasUnmounted(t *testing.T) {
+	t.Parallel()
+	mountPoint := filepath.Join(t.TempDir(), "tier")
+	volume := filepath.Join(t.TempDir(), "volume")
+	r := tierRunOf(t, Start(t, withTier(objstore.NewDir(sysio.OS{}, mountPoint))))
+	r.Put("T", "k=a")
+	syncTier(r.b)
+
+	testutil.Must(t, errors.Join(os.Rename(mountPoint, volume), os.Mkdir(mountPoint, 0o700)))
+	r.Put("T", "k=b")
+	r.failSyncs()
+	testutil.Must(t, errors.Join(os.RemoveAll(mountPoint), os.Rename(volume, mountPoint)))
+	offload(r.Client, r.b)
+	r.ExpectAll("T", "a b")
 }

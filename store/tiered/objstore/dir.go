@@ -3,11 +3,13 @@ package objstore
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/internal/sysio"
@@ -29,6 +31,8 @@ type dir struct {
 	calls chan struct{}
 	// putting has the names of the objects that are being written.
 	putting sync.Map
+	// landmark is the directory of the first object that was put; see checkMounted.
+	landmark atomic.Pointer[string]
 }
 
 // NewDir returns a Store in a directory, which the first Put creates.
@@ -79,12 +83,33 @@ func (d *dir) Put(ctx context.Context, name string, data []byte) error {
 		defer d.putting.Delete(name)
 
 		path := filepath.Join(d.root, name)
+		if err := d.checkMounted(); err != nil {
+			return nil, err
+		}
 		if err := base.MakeDir(d.fs, filepath.Dir(path)); err != nil {
 			return nil, err
 		}
-		return nil, d.write(path, data)
+		if err := d.write(path, data); err != nil {
+			return nil, err
+		}
+		d.landmark.CompareAndSwap(nil, new(filepath.Dir(path)))
+		return nil, d.checkMounted()
 	})
 	return err
+}
+
+// checkMounted fails if the objects that were put earlier are not there. While a volume is
+// unmounted, its mount point may be writable. An object would then land below the mount, count as
+// uploaded, and be hidden when the volume comes back.
+func (d *dir) checkMounted() error {
+	landmark := d.landmark.Load()
+	if landmark == nil {
+		return nil
+	}
+	if _, err := d.fs.Stat(*landmark); err != nil {
+		return fmt.Errorf("the objects in %s are missing; mount its volume: %w", d.root, err)
+	}
+	return nil
 }
 
 func (d *dir) write(path string, data []byte) error {
