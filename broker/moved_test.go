@@ -331,3 +331,40 @@ func TestGroupCanBeDeletedWhileAllReplicasAreFull(t *testing.T) {
 	testutil.Eventually(t, "the slave's copy of the deletion", func() bool { return slave.Monitor().FindGroup("g") == nil })
 	expectLogFreed(master)
 }
+
+// A DefaultLitePullConsumer with autoCommit=false commits its first offset again and again.
+func TestConsumerThatNeverMovesItsOffset(t *testing.T) {
+	t.Parallel()
+	for name, pullsMax := range map[string]int64{"reads everything": 1000, "is stuck with a full buffer": 50} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			InVirtualTime(t, func(t *testing.T) {
+				disk := faultfs.New()
+				disk.SetCapacity(16<<20, 0)
+				b := startSmall(t, disk, With("messageIndexEnable=false"))
+				b.Admin.CreateTopic("T", 1)
+				member := b.Connect()
+				member.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
+					`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING","subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
+				commitOffset(member, "g", "T", 0)
+				var sent int64
+				for ; sent < 1000 && b.Admin.Send(SendHeader("T", 0, ""), make([]byte, 50_000)).Code == 0; sent++ {
+					time.Sleep(5 * time.Millisecond)
+					if next := PullAs("g", "T"); sent < pullsMax {
+						next.QueueOffset = sent
+						ExpectRemark(t, member.Pull(next), 0, "")
+					}
+				}
+
+				kept := int64(1)
+				if pullsMax < 1000 {
+					kept = sent
+				}
+				testutil.Equal(t, "whether all sends have succeeded", sent == 1000, pullsMax == 1000)
+				testutil.Equal(t, "the first messages", len(b.Admin.Drain("T", 0, 0, int(kept))), int(kept))
+				testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
+				testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
+			})
+		})
+	}
+}

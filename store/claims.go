@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"peregrine/internal/message"
@@ -148,4 +149,17 @@ func (c *claim) sampleBytes(from, to message.QueueOffset, samples int, selects f
 		count += int64(n)
 	}
 	return int64(float64(bytes) / float64(max(count, 1)) * float64(to-from))
+}
+
+// MessagesPerDisk estimates how many messages would fill the disk of the log, if they were like the
+// last messages of a queue before an offset. It is very large if that is not known.
+func (s *Store) MessagesPerDisk(q *Queue, before message.QueueOffset) message.QueueOffset {
+	from := max(before-verdictSamples*sampleUnits, q.Min())
+	c := claim{queue: q}
+	bytes := c.sampleBytes(from, before, verdictSamples, func(message.QueueOffset, Unit) bool { return true })
+	disk := diskBytes(s.fsys, s.LogDir())
+	if bytes <= 0 || disk <= 0 {
+		return math.MaxInt64
+	}
+	return message.QueueOffset(float64(disk) / float64(bytes) * float64(before-from))
 }

@@ -91,7 +91,12 @@ func (t *Tracker) appendUnconsumed(list []store.Backlog, g *groups.Group, name s
 		}
 	default:
 		for id := range message.QueueID(min(topic.Config().ReadQueueNums, topics.QueueNumsMax)) {
-			add(t.firstUnconsumed(g.Name(), topic, id))
+			q, from := t.firstUnconsumed(g.Name(), topic, id)
+			if recent := t.firstRecentlyRead(g.Name(), topic, q, from); recent > from+1 {
+				list = append(list, onlyMessage(g.Name(), q, from))
+				from = recent
+			}
+			add(q, from)
 		}
 	}
 	return list

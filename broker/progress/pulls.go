@@ -7,6 +7,7 @@ import (
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/message"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -33,4 +34,42 @@ func (t *Tracker) slowestPull(group string, topic *topics.Topic, id message.Queu
 		}
 	}
 	return next, hasPulled
+}
+
+// readShare is the part of the disk that a group may take with messages that it has read, if it
+// never commits them.
+const readShare = 8
+
+// firstRecentlyRead is for a pull consumer that keeps its offsets elsewhere, but whose client
+// commits the offset at which it began again and again. Such a group would be owed the whole topic.
+// The result is the offset before which it has read the messages long ago, or else committed.
+//
+// A consumer that is stuck looks the same while its client fills a buffer. But it then falls
+// behind, and one that is stuck on a quiet topic never reads much.
+func (t *Tracker) firstRecentlyRead(group string, topic *topics.Topic, q *store.Queue, committed message.QueueOffset) message.QueueOffset {
+	if q == nil || q.Compacted() != nil {
+		return committed
+	}
+	start, _ := t.Pulled.Start([]byte(group), topic.NameBytes(), q.ID())
+	pulled, _ := t.Pulled.Query([]byte(group), topic.NameBytes(), q.ID())
+	if committed > start || pulled <= committed+1 || !t.pullsItself(group) {
+		return committed
+	}
+	recent := t.Store.MessagesPerDisk(q, pulled) / readShare / message.QueueOffset(max(topic.Config().ReadQueueNums, 1))
+	if keepsUp := q.Max()-pulled <= recent; !keepsUp {
+		return committed
+	}
+	return max(pulled-recent, committed)
+}
+
+// onlyMessage returns the backlog of a group that may be stuck on one message.
+func onlyMessage(group string, q *store.Queue, offset message.QueueOffset) store.Backlog {
+	only := func(from, to message.QueueOffset) []message.QueueOffset {
+		if from <= offset && offset < to {
+			return []message.QueueOffset{offset}
+		}
+		return nil
+	}
+	return store.Backlog{Kind: store.BacklogUnconsumed, Group: group, Queue: q, From: offset, Only: only,
+		Count: func(from, to message.QueueOffset) int64 { return int64(len(only(from, to))) }}
 }
