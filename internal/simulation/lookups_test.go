@@ -74,8 +74,10 @@ func (s *simulation) lookUpPosition(m *sent, served bool) (complaint string) {
 	}
 	found := len(s.view(m)) > 0
 	s.tickIfLater()
+	// Retention may have moved the record for a light queue alone, whose consumers name it by its id.
+	mayBeMovedForLight := (len(m.light) > 0 || m.lite != "") && s.outOfLog(m)
 	switch {
-	case found && !served && m.topic.kind != compaction:
+	case found && !served && m.topic.kind != compaction && !mayBeMovedForLight:
 		return fmt.Sprintf("a query by id returns %v, which a pull does not", m)
 	case !found && served && s.isFoundByPosition(m):
 		return s.unlessTierFails("a query by id does not find %v", m)
