@@ -356,12 +356,11 @@ func TestConsumerThatNeverMovesItsOffset(t *testing.T) {
 					}
 				}
 
-				kept := int64(1)
 				if pullsMax < 1000 {
-					kept = sent
+					testutil.Equal(t, "the messages that are kept", len(b.Admin.Drain("T", 0, 0, int(sent))), int(sent))
 				}
 				testutil.Equal(t, "whether all sends have succeeded", sent == 1000, pullsMax == 1000)
-				testutil.Equal(t, "the first messages", len(b.Admin.Drain("T", 0, 0, int(kept))), int(kept))
+				testutil.Equal(t, "the offset of the first message", b.Admin.At("T", 0, 0).QueueOffset, 0)
 				testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
 				testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
 			})

@@ -522,7 +522,7 @@ func runFor(b *Broker, d time.Duration) {
 	b.Restart(machine)
 	b.Settle()
 	machine.Further.Store(int64(d))
-	b.Admin.Put("Clock", "k=tick")
+	b.Connect().Put("Clock", "k=tick") // the earlier connections have been idle for too long
 	b.Restart(SkewedMachine{FS: machine.FS, Ahead: machine.Ahead + d})
 }
 
