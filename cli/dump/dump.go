@@ -354,19 +354,6 @@ func dumpRecords(d *inspect.Directory, o *options, p *printer) error {
 	return d.Records(o.selection(), message.PhyOffset(o.from), o.recordTable(p))
 }
 
-func dumpMoved(d *inspect.Directory, o *options, p *printer) error {
-	if !o.only {
-		return d.MovedRecords(o.selection(), message.PhyOffset(o.from), o.recordTable(p))
-	}
-	return d.MovedRecords(o.selection(), message.PhyOffset(o.at), func(r inspect.Record) bool {
-		if r.Position == o.at {
-			o.shown++
-			p.fields(r)
-		}
-		return o.shown == 0
-	})
-}
-
 // recordTable begins a table of records, and returns the function that prints a row.
 func (o *options) recordTable(p *printer) func(inspect.Record) bool {
 	allowed := o.limited(p)

@@ -38,7 +38,7 @@ func (o *options) verifyAll(
 		report.Findings++
 	}
 	if err == nil {
-		err = errors.Join(verifyLight(d, where, count), d.VerifyMoved(count))
+		err = errors.Join(verifyLight(d, where, count), verifyMoved(d, count))
 	}
 	return report, err
 }

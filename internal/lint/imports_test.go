@@ -128,7 +128,8 @@ var trees = map[string]tree{
 	"cli": {
 		imports: foundation +
 			"admin admin/changetable bench broker/* broker/*/* dispatch netio node perf " +
-			"internal/exit internal/output internal/plural store store/backup store/compaction store/inspect store/repair store/tiered " +
+			"internal/exit internal/output internal/plural store store/backup store/compaction store/inspect store/repair " +
+			"store/moved store/tiered " +
 			"wire wire/client store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
 		layers: []string{"cmdline", "commands doctor dump security", "."},
 	},

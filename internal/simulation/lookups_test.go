@@ -74,7 +74,8 @@ func (s *simulation) lookUpPosition(m *sent, served bool) (complaint string) {
 	}
 	found := len(s.view(m)) > 0
 	s.tickIfLater()
-	// Retention may have moved the record for a light queue alone, whose consumers name it by its id.
+	// Retention may have moved the record for a light queue alone, whose consumers name it by its
+	// id.
 	mayBeMovedForLight := (len(m.light) > 0 || m.lite != "") && s.outOfLog(m)
 	switch {
 	case found && !served && m.topic.kind != compaction && !mayBeMovedForLight:

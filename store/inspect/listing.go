@@ -149,12 +149,12 @@ func (r *logReader) record(d *Directory, pos message.PhyOffset, status format.St
 	if status != format.RecordValid && status != format.RecordCorrupt {
 		return rec
 	}
-	rec.describe(&r.View)
+	rec.Describe(&r.View)
 	return rec
 }
 
-// describe fills in the fields of a record whose Position is set.
-func (rec *Record) describe(v *message.View) {
+// Describe fills in the fields of a record whose Position is set.
+func (rec *Record) Describe(v *message.View) {
 	rec.Size = int64(v.Size)
 	rec.Topic = string(v.Topic)
 	rec.Queue = int32(v.QueueID)
