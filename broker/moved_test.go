@@ -345,7 +345,8 @@ func TestConsumerThatNeverMovesItsOffset(t *testing.T) {
 				b.Admin.CreateTopic("T", 1)
 				member := b.Connect()
 				member.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
-					`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING","subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
+					`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING",`+
+					`"subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
 				commitOffset(member, "g", "T", 0)
 				var sent int64
 				for ; sent < 1000 && b.Admin.Send(SendHeader("T", 0, ""), make([]byte, 50_000)).Code == 0; sent++ {

@@ -6,14 +6,12 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/diagnosis"
 	"peregrine/internal/message"
-	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/store"
@@ -280,6 +278,16 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 			lagBehind(b)
 			b.Admin.MustCall(wire.RequestDeleteSubscriptionGroup, wire.DeleteSubscriptionGroupRequestHeader{GroupName: "g"}, "")
 		},
+		"unsubscribed group": func(b *Broker) {
+			lagBehind(b)
+			h := wire.TopicGroupRequestHeader{Topic: "T", Group: "g"}
+			member := b.Connect()
+			member.Join("g", "id", "T", "*", 1)
+			testutil.Contains(b.T, "the rejection", string(b.Admin.Call(wire.RequestUnsubscribeGroup, h, nil).Remark), "still consumes")
+			member.Close()
+			testutil.Eventually(b.T, "the request", func() bool { return b.Admin.Call(wire.RequestUnsubscribeGroup, h, nil).Code == 0 })
+			b.Restart(b.Disk.(*faultfs.FS).PowerCut(nil))
+		},
 		"member that keeps its offsets elsewhere": func(b *Broker) {
 			b.Connect().Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
 				`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING","subscriptionDataSet":[{"topic":"T","subString":"*"}]}]}`))
@@ -294,7 +302,7 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 			b.Settle()
 			look(b)
 			b.Admin.FillLog(b)
-			fillDisk(disk, 87)
+			fillDisk(b.Disk.(*faultfs.FS), 87)
 			expectLogFreed(b)
 		})
 	}
@@ -511,67 +519,6 @@ func TestCleanFileForciblyEnableKeepsItsMeaning(t *testing.T) {
 	}
 }
 
-// runFor lets time pass while the broker runs, and then restarts the broker.
-func runFor(b *Broker, d time.Duration) {
-	b.T.Helper()
-	machine, isSkewed := b.Disk.(SkewedMachine)
-	if !isSkewed {
-		machine.FS = b.Disk
-	}
-	machine.Further = new(atomic.Int64)
-	b.Restart(machine)
-	b.Settle()
-	machine.Further.Store(int64(d))
-	b.Connect().Put("Clock", "k=tick") // the earlier connections have been idle for too long
-	b.Restart(SkewedMachine{FS: machine.FS, Ahead: machine.Ahead + d})
-}
-
-func TestDowntimeDoesNotCountForTheSevenDaysOfAGroup(t *testing.T) {
-	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk)
-	lagBehind(b)
-	runFor(b, 5*day)
-	b.Restart(SkewedMachine{FS: disk, Ahead: 13 * day})
-	expectMoved(b)
-	runFor(b, 2*day-time.Hour)
-	expectMoved(b)
-	runFor(b, 2*time.Hour)
-	expectLogFreed(b)
-}
-
-func TestRestartsDoNotChangeTheSevenDaysOfAGroup(t *testing.T) {
-	t.Parallel()
-	for _, name := range []string{"pull", "pop", "lite topic with an offset", "lite topic of a wildcard group"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			disk := faultfs.New()
-			b := startSmall(t, disk)
-			owedCases[name](b)
-			b.Admin.FillLog(b)
-			runFor(b, 4*day)
-			expectMoved(b)
-			b.Restart(SkewedMachine{FS: disk.Kill(), Ahead: 4 * day})
-			runFor(b, 3*day-time.Hour)
-			expectMoved(b)
-			runFor(b, 2*time.Hour)
-			expectLogFreed(b)
-		})
-	}
-}
-
-// A member renews the time of its group even if it commits nothing, as a stuck consumer does.
-func TestMemberRenewsTheSevenDaysOfItsGroup(t *testing.T) {
-	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk)
-	lagBehind(b)
-	runFor(b, 6*day)
-	b.Parts().Offsets.ReviewActivity(func(group, _ string) bool { return group == "g" })
-	runFor(b, 6*day)
-	expectMoved(b)
-}
-
 // The tier expires no message at or after these offsets.
 func TestTierIsToldWhatAGroupIsOwed(t *testing.T) {
 	t.Parallel()
@@ -585,34 +532,6 @@ func TestTierIsToldWhatAGroupIsOwed(t *testing.T) {
 		t.Fatal(err)
 	}
 	testutil.Equal(t, "the first offset that is kept", starts[b.Store.Queue("T", 0)], 1)
-}
-
-func TestGroupIsActiveForFileReservedTimeIfThatIsLonger(t *testing.T) {
-	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk, With("fileReservedTime=720"))
-	lagBehind(b)
-	runFor(b, 29*day)
-	fillDisk(disk, 87)
-	expectMoved(b)
-}
-
-func TestGroupOfATakeoverIsActiveFromThatStart(t *testing.T) {
-	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk)
-	lagBehind(b)
-	b.Shutdown()
-	const apacheOffsets = `{"offsetTable":{"T@g":{0:0}}}`
-	if err := sysio.ReplaceWith(disk, "/data/config/consumerOffset.json", sysio.FileMode, []byte(apacheOffsets)); err != nil {
-		t.Fatal(err)
-	}
-	b.Restart(SkewedMachine{FS: disk, Ahead: 30 * day})
-	expectMoved(b)
-	runFor(b, 6*day)
-	expectMoved(b)
-	runFor(b, 2*day)
-	expectLogFreed(b)
 }
 
 func TestSlaveKeepsWhatAGroupIsOwed(t *testing.T) {

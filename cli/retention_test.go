@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"io"
 	"net/http"
 	"os"
@@ -113,4 +114,57 @@ func TestApplyKeepsTheNamespaceOfATopic(t *testing.T) {
 	s.expect("topic create orders --attribute namespace=prod", exit.OK, "created")
 	s.expect("apply -f "+writeDefinitions(t, "topics: {orders: {}}"), exit.OK, "no change")
 	s.expect("apply --yes -f "+writeDefinitions(t, "topics: {orders: {attributes: {namespace: test}}}"), exit.OK, "1 change")
+}
+
+func TestGroupThatHasDroppedATopicIsUnsubscribed(t *testing.T) {
+	s := startServer(t, "mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "fileReservedTime=0", "cleanResourceInterval=100",
+		"deleteWhen=0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23",
+		"diskSpaceCleanForciblyRatio=100", "diskSpaceWarningLevelRatio=100")
+	s.expect("topic create orders -q 1", exit.OK, "")
+	s.expect("group create billing --topic orders", exit.OK, "")
+	s.expect("produce orders --count 4 "+strings.Repeat("x", 30_000), exit.OK, "")
+	hold := regexp.MustCompile(`keeps 1[12]\d KiB of messages for group billing, beginning in topic orders, in which the group was last`)
+	for _, command := range []string{"group list", "group lag billing"} {
+		testutil.Eventually(t, "the backlog in "+command, func() bool {
+			_, output := s.run(command)
+			return hold.MatchString(output)
+		})
+	}
+
+	s.expect("group unsubscribe billing oders --yes", exit.Failed, "oders")
+	s.expect("group unsubscribe billing orders --yes", exit.OK, "unsubscribed group billing")
+	testutil.Eventually(t, "the deletion", func() bool {
+		return !strings.Contains(s.fetch("/metrics"), "peregrine_retention_log_files_total 0\n")
+	})
+	if _, output := s.run("group list"); strings.Contains(output, "keeps") {
+		t.Errorf("group list still prints:\n%s", output)
+	}
+}
+
+func TestToolsShowMovedMessages(t *testing.T) {
+	store := t.TempDir()
+	s := startServerIn(t, store, "mappedFileSizeCommitLog=65536", "maxMessageSize=32768", "fileReservedTime=0",
+		"cleanResourceInterval=100", "deleteWhen=0;1;2;3;4;5;6;7;8;9;10;11;12;13;14;15;16;17;18;19;20;21;22;23",
+		"diskSpaceCleanForciblyRatio=100", "diskSpaceWarningLevelRatio=100")
+	s.expect("topic create orders -q 1", exit.OK, "")
+	s.expect("topic create busy -q 1", exit.OK, "")
+	s.expect("group create billing --topic orders", exit.OK, "")
+	s.expect("produce orders --key order-17 the-owed-body", exit.OK, "")
+	s.expect("produce busy --count 6 "+strings.Repeat("x", 30_000), exit.OK, "")
+	testutil.Eventually(t, "the move", func() bool {
+		return !strings.Contains(s.fetch("/metrics"), "peregrine_retention_log_files_total 0\n")
+	})
+	s.expect("consume orders --count 1", exit.OK, "the-owed-body")
+
+	expectCommand(t, "dump moved --topic orders --store "+store, exit.OK, "order-17")
+	expectCommand(t, "dump moved --topic busy --store "+store, exit.Failed, "nothing matches")
+	var output strings.Builder
+	Main("v9.9.9", []string{"doctor", "--store", store}, &output, &output) // the exit code depends on the machine
+	testutil.Contains(t, "the output of doctor", output.String(), "going back", "Apache RocketMQ would not deliver them")
+
+	path := filepath.Join(store, "peregrine.moved", "00000000000000000000")
+	content, err := os.ReadFile(path)
+	testutil.Must(t, err)
+	testutil.Must(t, os.WriteFile(path, bytes.Replace(content, []byte("owed"), []byte("OWED"), 1), 0o600))
+	expectCommand(t, "dump --verify --store "+store, exit.Failed, "a moved message is corrupt")
 }

@@ -57,8 +57,8 @@ func (h Hold) Remedy() string {
 	if h.Group == "" {
 		return "wait for those messages, or add disk space"
 	}
-	return `let the group catch up, skip its backlog with "peregrine group seek", remove it with "peregrine group delete", ` +
-		"or add disk space"
+	return `let the group catch up, skip its backlog with "peregrine group seek", end its interest in a topic with ` +
+		`"peregrine group unsubscribe", remove it with "peregrine group delete", or add disk space`
 }
 
 // owed is the result of one look at all backlogs. It does not change once it is published.

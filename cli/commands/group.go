@@ -30,7 +30,11 @@ func (a *app) groupCommand() *cobra.Command {
 			a.out.Row(g, g.Group, g.Members, g.Lag, strings.Join(g.Topics, ","))
 		}
 		a.noteIfNone(len(groups), "no groups; --all includes the internal ones")
-		return nil
+		brokers, err := a.Brokers(ctx)
+		if err != nil {
+			return err
+		}
+		return a.noteHolds(ctx, brokers, "")
 	})
 	list.Aliases = []string{"ls"}
 	list.Flags().BoolVarP(&all, "all", "a", false, "include system groups")
@@ -46,7 +50,8 @@ func (a *app) groupCommand() *cobra.Command {
 	update.Long = update.Short + ".\n\n" + groupAttributesHelp
 	updated.addFlags(update.Flags())
 	update.MarkFlagsOneRequired("retries", "orderly", "paused", "attribute", "topic")
-	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(), a.whyCommand(),
+	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(), a.unsubscribeCommand(),
+		a.whyCommand(),
 		a.command("lag GROUP", "Show how far a group is behind in each queue", a.groupLag),
 		a.command("members GROUP", "List the connected consumers of a group", a.groupMembers),
 		a.stackCommand(),
@@ -86,7 +91,7 @@ func (a *app) groupLag(ctx context.Context, args []string) error {
 	} else if scheduled.Count > 0 {
 		a.out.Line("retries that are not due yet: %d", scheduled.Count)
 	}
-	return nil
+	return a.noteHolds(ctx, brokers, args[0])
 }
 
 func (a *app) groupMembers(ctx context.Context, args []string) error {

@@ -17,8 +17,8 @@ import (
 )
 
 var (
-	destructiveLines = []string{"topic delete T", "topic update T -q 1", "group delete G", "group seek G --to end",
-		"dlq redrive G --to-topic", "dlq skip G", "config set key=2"}
+	destructiveLines = []string{"topic delete T", "topic update T -q 1", "group delete G", "group unsubscribe G T",
+		"group seek G --to end", "dlq redrive G --to-topic", "dlq skip G", "config set key=2"}
 	readingLines = []string{"consume T", "topic list", "topic describe T", "group list", "group lag G", "group why G",
 		"group members G",
 		"group describe G", "message offset T 0 1", "dlq list", "dlq list G", "cluster", "cluster status", "config get", "stalls",
@@ -26,7 +26,7 @@ var (
 	changingCodes = []wire.RequestCode{wire.RequestSendMessageV2, wire.RequestUpdateConsumerOffset, wire.RequestInvokeBrokerToResetOffset,
 		wire.RequestUpdateAndCreateTopic, wire.RequestDeleteTopicInBroker, wire.RequestDeleteTopicInNamesrv, wire.RequestLockBatchMQ,
 		wire.RequestUpdateAndCreateSubscriptionGroup, wire.RequestGetSubscriptionGroupConfig, wire.RequestDeleteSubscriptionGroup,
-		wire.RequestUpdateBrokerConfig}
+		wire.RequestUpdateBrokerConfig, wire.RequestUnsubscribeGroup}
 )
 
 func wasChanged(s *admintest.Server) bool {

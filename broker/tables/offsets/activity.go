@@ -41,7 +41,7 @@ func (t *Table) ReviewActivity(hasMember func(group, topic string) bool) {
 		// A time in the future is from a clock that was ahead, and would never end.
 		if isAttended || p.isUsed || p.activeAt == 0 || p.activeAt > now {
 			p.isUsed = false
-			t.renewActivity(p, now)
+			t.setActiveAt(p, now)
 		}
 		p.mu.Unlock()
 	}
@@ -58,14 +58,38 @@ func (t *Table) SkipDowntime(downtime message.Millis) {
 		p := each.offsets
 		p.mu.Lock()
 		if p.activeAt != 0 {
-			t.renewActivity(p, min(p.activeAt+downtime, now))
+			t.setActiveAt(p, min(p.activeAt+downtime, now))
 		}
 		p.mu.Unlock()
 	}
 }
 
-// renewActivity requires p.mu.
-func (t *Table) renewActivity(p *pair, at message.Millis) {
+// EndActivity makes a group inactive on a topic until it has a member or a commit there again. Its
+// offsets stay.
+func (t *Table) EndActivity(group, topic string) {
+	const longAgo = 1 // 0 would mean that the time is not known yet
+	if p := t.find([]byte(group), []byte(topic)); p != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.isUsed = false
+		t.setActiveAt(p, longAgo)
+	}
+}
+
+// ActiveAt returns when a group last had a member or a commit in a topic, or 0. The time can be up
+// to activityStep too early.
+func (t *Table) ActiveAt(group, topic string) message.Millis {
+	p := t.find([]byte(group), []byte(topic))
+	if p == nil {
+		return 0
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.activeAt
+}
+
+// setActiveAt requires p.mu.
+func (t *Table) setActiveAt(p *pair, at message.Millis) {
 	p.activeAt = at
 	p.lacksActivityEntry = true
 	t.file.Touch()

@@ -53,7 +53,7 @@ func (t *Table) setFilter(key, filter string, mode addMode) {
 	memory.Add(p.owner, added)
 	t.file.Touch()
 	if mode != logged {
-		t.renewActivity(p, t.now())
+		t.setActiveAt(p, t.now())
 	}
 }
 

@@ -315,6 +315,7 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestQueryConsumeTimeSpan:                 typed(s.consumeTimeSpan),
 		wire.RequestInvokeBrokerToResetOffset:            typed(s.resetOffset),
 		wire.RequestRedeliver:                            typed(s.redeliver),
+		wire.RequestUnsubscribeGroup:                     typed(s.unsubscribeGroup),
 		wire.RequestSkipRetries:                          typed(s.skipRetries),
 		wire.RequestCloneGroupOffset:                     typed(s.cloneOffset),
 		wire.RequestQueryCorrectionOffset:                typed(s.correctionOffsets),

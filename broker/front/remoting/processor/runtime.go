@@ -211,6 +211,9 @@ func (s *service) addRetention(info map[string]string) {
 		info["peregrineHold"] = monitor.Describe(h)
 		info["peregrineHoldIsUrgent"] = strconv.FormatBool(h.StopsSendsIn >= 0 && h.StopsSendsIn < time.Hour)
 	}
+	if holds := s.groupHolds(); holds != "" {
+		info[wire.GroupHoldsKey] = holds
+	}
 	if topics := s.Store.UnkeptReserveTimes(); len(topics) > 0 {
 		info["peregrineUnkeptTopics"] = fmt.Sprintf("the reserve.time of %s is longer than fileReservedTime, and cannot be kept; "+
 			"set peregrine.tier to a directory or a bucket, or lower the attribute", strings.Join(topics[:min(len(topics), 20)], ", "))

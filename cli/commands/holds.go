@@ -1,0 +1,75 @@
+package commands
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"peregrine/admin"
+	"peregrine/internal/diagnosis"
+	"peregrine/internal/output"
+	"peregrine/wire"
+)
+
+func (a *app) unsubscribeCommand() *cobra.Command {
+	cmd := a.command("unsubscribe GROUP TOPIC", "Stop keeping the messages of a topic for a group", a.unsubscribe)
+	cmd.Long = cmd.Short + ", which no longer consumes that topic.\n" +
+		"Retention may then delete the group's backlog in the topic. The group keeps its offsets, and is owed\n" +
+		"the topic's messages again as soon as it has a member or a commit there."
+	cmd.Example = "  peregrine group unsubscribe billing orders"
+	return a.destructive(cmd)
+}
+
+func (a *app) unsubscribe(ctx context.Context, args []string) error {
+	group, topic := args[0], args[1]
+	if err := a.Begin(ctx, admin.ForAllMembers); err != nil {
+		return err
+	}
+	brokers, _, err := a.FindGroup(ctx, group)
+	if err != nil {
+		return err
+	}
+	queues, err := a.Queues(ctx, topic)
+	if err != nil {
+		return err
+	}
+	brokers = slices.DeleteFunc(brokers, func(b admin.Server) bool {
+		return !slices.ContainsFunc(queues, func(q admin.Queue) bool { return q.Broker.Name == b.Name })
+	})
+	if len(brokers) == 0 {
+		return fmt.Errorf("no broker has both group %s and topic %s", group, topic)
+	}
+	if err := a.confirm("stop keeping the messages of topic %s for group %s", topic, group); err != nil {
+		return err
+	}
+	err = a.CallAll(ctx, brokers, wire.RequestUnsubscribeGroup, wire.TopicGroupRequestHeader{Topic: topic, Group: group}, nil)
+	return a.doneUnless(err, "unsubscribed", "group", group, brokers)
+}
+
+// noteHolds names the backlogs that take disk space, of one group or, for "", of all groups. The
+// lag does not show the backlog in a topic that the group's members no longer subscribe to.
+func (a *app) noteHolds(ctx context.Context, brokers []admin.Server, group string) error {
+	if a.json {
+		return nil
+	}
+	for _, b := range brokers {
+		holds, err := a.GroupHolds(ctx, b)
+		if err != nil {
+			return err
+		}
+		for _, h := range holds {
+			if group != "" && h.Group != group {
+				continue
+			}
+			activity := ""
+			if h.ActiveAt > 0 {
+				activity = ", in which the group was last active at " + output.Time(h.ActiveAt)
+			}
+			a.note("%s keeps %s of messages for group %s, beginning in topic %s%s",
+				b.Name, diagnosis.Bytes(h.Bytes), h.Group, h.Topic, activity)
+		}
+	}
+	return nil
+}
