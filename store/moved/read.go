@@ -173,23 +173,18 @@ func (s *Store) findIn(index int, x Extent, from message.QueueOffset, n int) (fo
 	return found, isBefore, err
 }
 
-// ReadRecord appends the record at an offset of a queue to dst, and decodes it into v. The errors
-// are ErrOutOfRange if there is no such record, ErrNoRecord if it is corrupt, or an I/O error.
+// ReadRecord appends the record at an offset of a queue to dst, and decodes it into v. For any
+// offset of a batch record, that is the whole record. The errors are ErrOutOfRange if there is no
+// such record, ErrNoRecord if it is corrupt, or an I/O error.
 func (s *Store) ReadRecord(dst []byte, queue Name, offset message.QueueOffset, v *message.View) (b []byte, err error) {
 	s.filesMu.RLock()
 	defer s.filesMu.RUnlock()
-	x := s.ExtentOf(queue)
-	f, e := s.recent.get(x.key, offset)
-	if i := s.fileAt(e.Unit.Phy); f == nil || i < 0 || s.files[i] != f || e.Unit.Phy < x.FirstPhy {
-		found, err := s.find(queue, offset, 1)
-		if err != nil {
-			return dst, err
-		}
-		if len(found) == 0 || found[0].Offset != offset {
-			return dst, base.ErrOutOfRange
-		}
-		e = found[0]
-		f = s.files[max(s.fileAt(e.Unit.Phy), 0)]
+	f, e, err := s.entryAt(queue, offset)
+	if err == nil && e.Unit.IsInner() {
+		f, e, err = s.entryAt(queue, offset+e.Unit.After())
+	}
+	if err != nil {
+		return dst, err
 	}
 	b = dst
 	err = s.read(f, func(r reader) error {
@@ -197,6 +192,23 @@ func (s *Store) ReadRecord(dst []byte, queue Name, offset message.QueueOffset, v
 		return err
 	})
 	return b, err
+}
+
+// entryAt requires filesMu.
+func (s *Store) entryAt(queue Name, offset message.QueueOffset) (*File, Entry, error) {
+	x := s.ExtentOf(queue)
+	f, e := s.recent.get(x.key, offset)
+	if i := s.fileAt(e.Unit.Phy); f != nil && i >= 0 && s.files[i] == f && e.Unit.Phy >= x.FirstPhy {
+		return f, e, nil
+	}
+	found, err := s.find(queue, offset, 1)
+	if err != nil {
+		return nil, Entry{}, err
+	}
+	if len(found) == 0 || found[0].Offset != offset {
+		return nil, Entry{}, base.ErrOutOfRange
+	}
+	return s.files[max(s.fileAt(found[0].Unit.Phy), 0)], found[0], nil
 }
 
 // Message is ReadRecord for a log offset. The record may belong to a deleted queue.
