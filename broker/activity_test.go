@@ -21,7 +21,7 @@ func runFor(b *Broker, d time.Duration) {
 	b.Restart(machine)
 	b.Settle()
 	machine.Further.Store(int64(d))
-	b.Connect().Put("Clock", "k=tick") // the earlier connections have been idle for too long
+	b.Connect().Put("Clock", "k=tick")
 	b.Restart(SkewedMachine{FS: machine.FS, Ahead: machine.Ahead + d})
 }
 
@@ -32,7 +32,7 @@ func TestDowntimeDoesNotCountForTheSevenDaysOfAGroup(t *testing.T) {
 	lagBehind(b)
 	runFor(b, 5*day)
 	b.Restart(SkewedMachine{FS: disk, Ahead: 13 * day})
-	b.Admin.Put("Clock", "k=tick") // without a record, the next start would count the downtime again
+	b.Connect().Put("Clock", "k=tick") // without a record, the next start would count the downtime again
 	expectMoved(b)
 	runFor(b, 2*day-time.Hour)
 	expectMoved(b)

@@ -159,7 +159,8 @@ func TestToolsShowMovedMessages(t *testing.T) {
 	expectCommand(t, "dump moved --topic orders --store "+store, exit.OK, "order-17")
 	expectCommand(t, "dump moved --topic busy --store "+store, exit.Failed, "nothing matches")
 	var output strings.Builder
-	Main("v9.9.9", []string{"doctor", "--store", store, "mappedFileSizeCommitLog=65536", "maxMessageSize=32768"}, &output, &output)
+	const sizes = " mappedFileSizeCommitLog=65536 maxMessageSize=32768 mappedFileSizeConsumeQueue=60000 maxHashSlotNum=1000 maxIndexNum=20000"
+	Main("v9.9.9", strings.Fields("doctor --store "+store+sizes), &output, &output)
 	testutil.Contains(t, "the output of doctor", output.String(), "going back", "Apache RocketMQ would not deliver them")
 
 	path := filepath.Join(store, "peregrine.moved", "00000000000000000000")
