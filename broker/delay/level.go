@@ -180,6 +180,9 @@ func (l *level) deliverBatch() (sleep time.Duration, idle bool, err error) {
 			break
 		}
 	}
+	if c.Err() == nil {
+		l.skipDeleted(c.Offset()) // a gap can follow the last moved message
+	}
 	return 0, false, c.Err()
 }
 

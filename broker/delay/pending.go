@@ -62,8 +62,11 @@ func (s *Service) eachWaiting(deadline time.Time, visit func(topic []byte, v *me
 	for b := range s.backlogs {
 		q := b.Queue
 		next := max(b.From, q.First())
-		isPartial = isPartial || next < q.Min()
-		c := q.Cursor(max(next, q.Min()), q.Max(), units[:], store.Blocking)
+		if q.Tier() != nil && next < q.Min() {
+			isPartial = true
+			next = q.Min()
+		}
+		c := q.Cursor(next, q.Max(), units[:], store.Blocking)
 		for more := true; more && c.Next(); {
 			if time.Now().After(deadline) {
 				return true
