@@ -61,22 +61,34 @@ func (q *Queue) Tier() Tier {
 // FindTime is OffsetAtTime for a queue that may have a Tier, whose errors it returns.
 func (q *Queue) FindTime(t message.Millis, upper bool) (message.QueueOffset, error) {
 	tier := q.Tier()
-	if x := q.Moved(); tier != nil && x.End > 0 {
-		// Moved records may precede all that the tier has.
-		inTier, _ := tier.Bounds()
-		if at := q.OffsetAtTime(t, upper); x.First < inTier && at < min(x.End, inTier) {
-			return at, nil
-		}
-	}
 	if tier == nil || (q.HasArchive() && q.archiveOf(q.First()) != Archive(tier) && q.archiveAfter(t)) {
 		return q.OffsetAtTime(t, upper), nil
 	}
 	for {
 		begin := q.table.log.MinPhy()
-		if offset, err := q.findInTier(tier, t, upper); err != nil || q.table.log.MinPhy() == begin {
+		offset, err := q.findInTier(tier, t, upper)
+		if err == nil && q.Moved().End > 0 {
+			offset = q.correctForMoved(offset, tier, t, upper)
+		}
+		if err != nil || q.table.log.MinPhy() == begin {
 			return offset, err
 		}
 	}
+}
+
+// correctForMoved takes the result of findInTier, which knows nothing of moved records. They can
+// lie before, after or in a gap of those that the tier has. OffsetAtTime sees them, but passes over
+// the parts of the tier that have not been fetched.
+func (q *Queue) correctForMoved(found message.QueueOffset, tier Tier, t message.Millis, upper bool) message.QueueOffset {
+	withMoved := q.OffsetAtTime(t, upper)
+	first, end := tier.Bounds()
+	if isInTier := first <= found && found < end; isInTier && (!upper || withMoved < q.Moved().End) {
+		return min(found, withMoved)
+	}
+	if withMoved < q.Moved().End {
+		return withMoved
+	}
+	return max(found, min(withMoved, q.Moved().End))
 }
 
 // findInTier is FindTime, provided that no log file is deleted meanwhile.
