@@ -97,15 +97,17 @@ func (s *Store) obsoleteTombstones() func(string, datadir.Tombstone) bool {
 	// offset is then already known to its service, and keeps its tombstone.
 	passed := min(s.DurableMinPhy(), s.tombstonesKnown())
 	awaited := s.awaited.all()
-	hasMovedDeferred := slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Moved().End > 0 })
+	// The moved files do not tell the topics of delayed and half messages, nor those of the records
+	// of light queues.
+	hasUnknownTopics := s.moved.HasLightQueues() ||
+		slices.ContainsFunc(s.deferringQueues(), func(q *Queue) bool { return q.Moved().End > 0 })
 	return func(topic string, old datadir.Tombstone) bool {
 		if datadir.IsTakeoverEntry(topic) {
 			// The entries of a takeover must all be dropped at the same time, so no service is
 			// asked about them. If only some were left, a topic that exists could count as deleted.
 			return old.At <= passed && old.At <= s.moved.Start()
 		}
-		// The topics of moved delayed and half messages are not known.
-		mayBeMoved := old.At > s.moved.Start() && (hasMovedDeferred || s.moved.HasTopic(topic))
+		mayBeMoved := old.At > s.moved.Start() && (hasUnknownTopics || s.moved.HasTopic(topic))
 		return old.At <= passed && !mayBeMoved && !slices.ContainsFunc(awaited, func(has func(string) bool) bool { return has(topic) })
 	}
 }

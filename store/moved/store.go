@@ -169,7 +169,7 @@ func (s *Store) Reindex() error {
 			return err
 		}
 		for _, r := range runs {
-			topics[r.Topic] = true
+			noteTopic(topics, r)
 			if !s.isDeleted(r) {
 				queues[r.Name] = queues[r.Name].with(r)
 			} else {
@@ -187,12 +187,19 @@ func (s *Store) index(runs []Run) {
 	defer s.mu.Unlock()
 	queues, topics := maps.Clone(*s.queues.Load()), maps.Clone(*s.topics.Load())
 	for _, r := range runs {
-		topics[r.Topic] = true
+		noteTopic(topics, r)
 		if !s.isDeleted(r) {
 			queues[r.Name] = queues[r.Name].with(r)
 		}
 	}
 	s.publish(queues, topics)
+}
+
+func noteTopic(topics map[string]bool, r Run) {
+	topics[r.Topic] = true
+	if r.IsLight {
+		topics[anyLightQueue] = true
+	}
 }
 
 func (s *Store) publish(queues map[Name]Extent, topics map[string]bool) {
@@ -222,6 +229,12 @@ func (s *Store) Extents() map[Name]Extent { return *s.queues.Load() }
 
 // HasTopic reports whether a file has records of a topic, even of a deleted topic.
 func (s *Store) HasTopic(topic string) bool { return (*s.topics.Load())[topic] }
+
+// HasLightQueues reports whether a file has records of a light queue, even of a deleted queue.
+func (s *Store) HasLightQueues() bool { return s.HasTopic(anyLightQueue) }
+
+// anyLightQueue stands for all light queues in Store.topics. No topic has this name.
+const anyLightQueue = ""
 
 // Start returns a log offset before which no record is moved.
 func (s *Store) Start() message.PhyOffset { return message.PhyOffset(s.start.Load()) }
