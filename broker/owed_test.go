@@ -143,9 +143,10 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 		b.Settle()
 		members[1].Pull(PullAs("g", "T"))
 		return func() {
+			testutil.Equal(b.T, "the message", string(b.Admin.At("T", 0, 1).Body), "owed")
 			next := PullAs("g", "T")
 			next.QueueOffset = 1
-			testutil.Equal(b.T, "the message", string(Records(b.T, members[0].Pull(next).Body)[0].Body), "owed")
+			members[0].Pull(next)
 		}
 	},
 	"retry that has no offset yet": func(b *Broker) func() {
@@ -347,6 +348,40 @@ func TestMessageThatAFilterSkipsIsNotOwed(t *testing.T) {
 				testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
 			}
 			testutil.Equal(t, "the first message", string(master.Connect().At("Filler", 0, 1).Body), "rare")
+		})
+	}
+}
+
+// A DefaultLitePullConsumer that assigns its queues has no subscription in its heartbeats.
+func TestFilterThatIsOnlyInThePullsIsSaved(t *testing.T) {
+	t.Parallel()
+	for tags, isOwed := range map[string]bool{"rare": false, "rare other": true} {
+		t.Run(tags, func(t *testing.T) {
+			t.Parallel()
+			disk := faultfs.New()
+			b := startSmall(t, disk)
+			lagBehindEverything(b)
+			member := b.Connect()
+			member.Request(wire.RequestHeartBeat, []byte(`{"clientID":"c","consumerDataSet":[{"groupName":"g",`+
+				`"consumeType":"CONSUME_ACTIVELY","messageModel":"CLUSTERING","subscriptionDataSet":[]}]}`))
+			for tag := range strings.FieldsSeq(tags) {
+				h := PullHeader("Filler", 0, 0, tag)
+				h.ConsumerGroup = []byte("g")
+				member.Pull(h)
+			}
+			member.Close()
+			testutil.Eventually(t, "the end of the member", func() bool { return !b.Parts().Progress.HasMember("g", "Filler") })
+			b.Settle()
+			b.Parts().Progress.SaveFilters()
+
+			b.Restart(disk)
+			fillDisk(disk, 87)
+			if isOwed {
+				expectLogKept(b)
+			} else {
+				expectLogFreed(b)
+				testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
+			}
 		})
 	}
 }

@@ -31,10 +31,11 @@ func (b *Broker) connectRetention() {
 }
 
 // hasLostOnlyUnwanted reports whether the messages that have just left a topic were all messages
-// that a group does not want. The offset of a group with a filter can stand before such messages.
+// that a group does not want. The offset of a group can stand before such messages, as it does if
+// its filter has skipped them.
 func (b *Broker) hasLostOnlyUnwanted(group, topic string) bool {
 	t := b.topics.Find(topic)
 	keepsOwed := t != nil && t.Config().Attributes["reserve.time"] == "" && !b.store.HasGivenUpUnread() &&
 		!b.live.Get().DeletesOwedMessages()
-	return keepsOwed && b.progress.IsActive(group, topic) && b.progress.HasFilter(group, topic)
+	return keepsOwed && b.progress.IsActive(group, topic)
 }

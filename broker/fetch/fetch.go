@@ -113,11 +113,18 @@ func (s *Service) Delivered(r *Request, res *Result) {
 		if res.Status == StatusOffsetReset || r.rewound != StatusFound {
 			resetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
 		}
+		// A tool that looks at messages under a group's name is no member, and its filter does not
+		// count.
+		online := s.clients.LookupGroup(r.group.NameBytes())
+		var wanted *filter.Matcher
+		if online != nil && !online.Broadcasting() {
+			wanted = r.filter
+		}
 		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, offsets.Pull{
 			From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, IsRewind: r.rewound != StatusFound,
-			Reader: uint32(r.Conn), ResetClient: resetClient,
+			Reader: uint32(r.Conn), ResetClient: resetClient, Filter: wanted,
 		})
-		if online := s.clients.LookupGroup(r.group.NameBytes()); online != nil && online.Broadcasting() {
+		if online != nil && online.Broadcasting() {
 			var name [memberNameBytes]byte
 			member := offsets.AppendMemberName(name[:0], r.group.Name(), uint64(r.Conn))
 			s.pulled.Advance(r.Account, member, r.topic.NameBytes(), r.id, offsets.Pull{From: r.Offset, Next: res.Next})

@@ -13,9 +13,21 @@ import (
 // group's offsets, so it also applies while the group has no member, after a restart and on a
 // slave. Its text is the type of the expression, a colon and the expression, or "" for no filter.
 
-// SaveFilters saves the filters of the groups that have members. Call it every few seconds on a
-// master.
+// SaveFilters saves the filters of the groups that have members, or have had members that pulled
+// since the last call. Call it every few seconds on a master.
 func (t *Tracker) SaveFilters() {
+	t.Pulled.TakeFilters(func(group, topic string, m *filter.Matcher) {
+		if online := t.Clients.LookupGroup([]byte(group)); online != nil && online.Subscriptions()[topic] != nil {
+			return // the heartbeats tell of all members
+		}
+		text := ""
+		if m != nil && !m.All() {
+			if expressionType, expression := m.Expression(); expression != "" {
+				text = expressionType + ":" + expression
+			}
+		}
+		t.Offsets.SetFilter(group, topic, text)
+	})
 	all, _, _ := t.Groups.Snapshot()
 	for _, g := range all {
 		online := t.Clients.LookupGroup(g.NameBytes())
@@ -35,9 +47,6 @@ func filterText(online *clients.ConsumerGroup, s *filter.Subscription) string {
 	}
 	return s.ExpressionType + ":" + s.SubString
 }
-
-// HasFilter reports whether a group is known to want only some messages of a topic.
-func (t *Tracker) HasFilter(group, topic string) bool { return t.filterOf(group, topic) != nil }
 
 // filterOf returns the filter of a group for a topic, or nil if the group may want every message.
 func (t *Tracker) filterOf(group, topic string) *filter.Matcher {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
@@ -52,7 +53,8 @@ type pair struct {
 	// See activity.go. These are guarded by mu. activeAt is 0 until it is known.
 	isUsed, lacksActivityEntry bool
 	activeAt                   message.Millis
-	filter                     string // see filters.go; changing it requires both locks
+	filter                     string       // see filters.go; changing it requires both locks
+	pulled                     pulledFilter // not in a Table; guarded by mu
 
 	ofTopic   linked.Element[*pair] // in Positions.topics; guarded by Positions.mu
 	next      *pair                 // in unlogged, which guards it
@@ -114,6 +116,8 @@ type Pull struct {
 	Reader     uint32 // the lower half of its connection's id
 	// ResetClient identifies the client if the response tells of an offset reset, and is else 0.
 	ResetClient uint32
+	// Filter is that of the pull, or nil if the pull says nothing about what its group wants.
+	Filter *filter.Matcher
 }
 
 // Advance is Commit for a pull. Start returns where the first pull began, and Reader the reader of
@@ -153,6 +157,7 @@ func (p *pair) advance(id message.QueueID, pull Pull) (known bool) {
 		q.endsWithRewind = pull.IsRewind
 		q.offset = pull.Next
 		q.reader = pull.Reader
+		p.pulled.note(pull.Filter)
 	}
 	return known
 }
