@@ -357,7 +357,14 @@ func TestConsumerThatNeverMovesItsOffset(t *testing.T) {
 					}
 				}
 
-				if pullsMax < 1000 {
+				if pullsMax == 1000 {
+					// What it has read long ago is not owed after it has stopped either.
+					member.Close()
+					for range 500 {
+						b.Admin.MustSend(SendHeader("Other", 0, ""), make([]byte, 50_000))
+						time.Sleep(5 * time.Millisecond)
+					}
+				} else {
 					testutil.Equal(t, "the messages that are kept", len(b.Admin.Drain("T", 0, 0, int(sent))), int(sent))
 				}
 				testutil.Equal(t, "whether all sends have succeeded", sent == 1000, pullsMax == 1000)

@@ -9,7 +9,7 @@
 //	pulls.go     what the pulls tell of a group that does not commit
 //	owed.go      the messages that retention must keep for the groups
 //
-// It has no state of its own, and computes each answer from the broker's tables.
+// It has no state of its own, and keeps what it must remember in the broker's tables.
 //
 // Its tests with a whole broker are in broker/owed_test.go and in internal/simulation.
 package progress

@@ -6,6 +6,7 @@ import (
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -52,14 +53,26 @@ func (t *Tracker) firstRecentlyRead(group string, topic *topics.Topic, q *store.
 	}
 	start, _ := t.Pulled.Start([]byte(group), topic.NameBytes(), q.ID())
 	pulled, _ := t.Pulled.Query([]byte(group), topic.NameBytes(), q.ID())
-	if committed > start || pulled <= committed+1 || !t.pullsItself(group) {
+	if committed > start || pulled <= committed+1 {
 		return committed
+	}
+	// The result is remembered as the position of a member without a connection, so that the disk
+	// does not fill when the consumer stops. It ends if a member reads those messages again.
+	remembering := offsets.AppendMemberName(nil, group, 0)
+	remembered, _ := t.Pulled.Query(remembering, topic.NameBytes(), q.ID())
+	if remembered > pulled {
+		remembered = 0
+		t.Pulled.Commit(account.None, remembering, topic.NameBytes(), q.ID(), 0)
+	}
+	if !t.pullsItself(group) {
+		return max(remembered, committed)
 	}
 	recent := t.Store.MessagesPerDisk(q, pulled) / readShare / message.QueueOffset(max(topic.Config().ReadQueueNums, 1))
-	if keepsUp := q.Max()-pulled <= recent; !keepsUp {
-		return committed
+	if keepsUp := q.Max()-pulled <= recent; keepsUp && pulled-recent > max(remembered, committed) {
+		remembered = pulled - recent
+		t.Pulled.Commit(account.None, remembering, topic.NameBytes(), q.ID(), remembered)
 	}
-	return max(pulled-recent, committed)
+	return max(remembered, committed)
 }
 
 // onlyMessage returns the backlog of a group that may be stuck on one message.
