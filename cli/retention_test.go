@@ -131,7 +131,8 @@ func TestGroupThatHasDroppedATopicIsUnsubscribed(t *testing.T) {
 		})
 	}
 
-	s.expect("group unsubscribe billing oders --yes", exit.Failed, "oders")
+	s.expect("topic create other -q 1", exit.OK, "")
+	s.expect("group unsubscribe billing other --yes", exit.Failed, "has never consumed topic other")
 	s.expect("group unsubscribe billing orders --yes", exit.OK, "unsubscribed group billing")
 	testutil.Eventually(t, "the deletion", func() bool {
 		return !strings.Contains(s.fetch("/metrics"), "peregrine_retention_log_files_total 0\n")
@@ -159,7 +160,8 @@ func TestToolsShowMovedMessages(t *testing.T) {
 	expectCommand(t, "dump moved --topic orders --store "+store, exit.OK, "order-17")
 	expectCommand(t, "dump moved --topic busy --store "+store, exit.Failed, "nothing matches")
 	var output strings.Builder
-	const sizes = " mappedFileSizeCommitLog=65536 maxMessageSize=32768 mappedFileSizeConsumeQueue=60000 maxHashSlotNum=1000 maxIndexNum=20000"
+	const sizes = " mappedFileSizeCommitLog=65536 maxMessageSize=32768 mappedFileSizeConsumeQueue=60000 " +
+		"maxHashSlotNum=1000 maxIndexNum=20000"
 	Main("v9.9.9", strings.Fields("doctor --store "+store+sizes), &output, &output)
 	testutil.Contains(t, "the output of doctor", output.String(), "going back", "Apache RocketMQ would not deliver them")
 

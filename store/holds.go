@@ -54,6 +54,9 @@ func (h Hold) Remedy() string {
 	if h.Kind == BacklogDeadLetters {
 		return `redrive or skip them with "peregrine dlq", or add disk space`
 	}
+	if h.Kind == BacklogDelayed {
+		return "if they are retries, repair the consumers that fail; otherwise wait until they are due, or add disk space"
+	}
 	if h.Group == "" {
 		return "wait for those messages, or add disk space"
 	}

@@ -2,7 +2,8 @@ package wire
 
 // RequestUnsubscribeGroup is peregrine's own request. It says that a group no longer consumes a
 // topic, so that retention keeps none of the topic's messages for that group. Its header is a
-// TopicGroupRequestHeader.
+// TopicGroupRequestHeader. The response is QUERY_NOT_FOUND if the group has no offsets in the
+// topic.
 const RequestUnsubscribeGroup RequestCode = 29112
 
 // GroupHoldsKey is the key of a broker's runtime information that has a list of GroupHold as JSON.

@@ -3,7 +3,6 @@ package commands
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -31,21 +30,24 @@ func (a *app) unsubscribe(ctx context.Context, args []string) error {
 	if err != nil {
 		return err
 	}
-	queues, err := a.Queues(ctx, topic)
-	if err != nil {
-		return err
-	}
-	brokers = slices.DeleteFunc(brokers, func(b admin.Server) bool {
-		return !slices.ContainsFunc(queues, func(q admin.Queue) bool { return q.Broker.Name == b.Name })
-	})
-	if len(brokers) == 0 {
-		return fmt.Errorf("no broker has both group %s and topic %s", group, topic)
-	}
 	if err := a.confirm("stop keeping the messages of topic %s for group %s", topic, group); err != nil {
 		return err
 	}
-	err = a.CallAll(ctx, brokers, wire.RequestUnsubscribeGroup, wire.TopicGroupRequestHeader{Topic: topic, Group: group}, nil)
-	return a.doneUnless(err, "unsubscribed", "group", group, brokers)
+	var changed []admin.Server
+	for _, b := range brokers {
+		_, err := a.Call(ctx, b, wire.RequestUnsubscribeGroup, wire.TopicGroupRequestHeader{Topic: topic, Group: group}, nil)
+		if err == nil {
+			changed = append(changed, b)
+		} else if !admin.RejectedWith(err, wire.ResponseQueryNotFound) {
+			return err
+		}
+	}
+	if len(changed) == 0 {
+		return fmt.Errorf(`group %s has never consumed topic %s; "peregrine group list" names its topics`, group, topic)
+	}
+	a.done("unsubscribed", "group", group, changed)
+	a.note("the messages of topic %s are no longer kept for this group; its lag there shows until they are deleted", topic)
+	return nil
 }
 
 // noteHolds names the backlogs that take disk space, of one group or, for "", of all groups. The

@@ -8,8 +8,7 @@ import (
 	"peregrine/wire"
 )
 
-// unsubscribeGroup serves UNSUBSCRIBE_GROUP. A broker on which the group has never consumed the
-// topic has nothing to do.
+// unsubscribeGroup serves UNSUBSCRIBE_GROUP.
 func (s *service) unsubscribeGroup(r *Request, h wire.TopicGroupRequestHeader) wire.Reply {
 	if s.Groups.Find(h.Group) == nil {
 		return failure(wire.ResponseSubscriptionGroupNotExist, "Group "+names.Quote(h.Group)+" does not exist")
@@ -17,6 +16,9 @@ func (s *service) unsubscribeGroup(r *Request, h wire.TopicGroupRequestHeader) w
 	if s.Progress.HasMember(h.Group, h.Topic) {
 		return failure(wire.ResponseInvalidParameter, fmt.Sprintf("a member of group %s still consumes topic %s; stop that member first",
 			names.Quote(h.Group), names.Quote(h.Topic)))
+	}
+	if s.Offsets.Of(h.Group, h.Topic) == nil {
+		return failure(wire.ResponseQueryNotFound, fmt.Sprintf("group %s has no offsets in topic %s", names.Quote(h.Group), names.Quote(h.Topic)))
 	}
 	s.Offsets.EndActivity(h.Group, h.Topic)
 	rejection := s.State.FlushSynced(statelog.Offsets)
