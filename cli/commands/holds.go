@@ -46,7 +46,7 @@ func (a *app) unsubscribe(ctx context.Context, args []string) error {
 		return fmt.Errorf(`group %s has never consumed topic %s; "peregrine group list" names its topics`, group, topic)
 	}
 	a.done("unsubscribed", "group", group, changed)
-	a.note("the messages of topic %s are no longer kept for this group; its lag there shows until they are deleted", topic)
+	a.out.Line("the messages of topic %s are no longer kept for this group; its lag there shows until they are deleted", topic)
 	return nil
 }
 
