@@ -56,6 +56,7 @@ func (c *cleaner) freeUnmapped() {
 		d.Close()
 		c.pending.Add(-d.Size())
 		c.counts.bytes.Add(d.Size())
+		c.s.log.RetryAllocation()
 	}
 	clear(c.pendingDeletion[len(kept):])
 	c.pendingDeletion = kept

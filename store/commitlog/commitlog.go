@@ -386,12 +386,17 @@ func (l *CommitLog) Segments() format.Segments {
 	return all
 }
 
-// Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the
-// hot window (see HotWindow). It returns the number of mappings it closed.
-func (l *CommitLog) Tick(hotBytes int64) (closed int) {
+// RetryAllocation wakes the allocator if it has run out of space. Sends are rejected until then.
+func (l *CommitLog) RetryAllocation() {
 	if l.noSpaceCause() != nil {
 		l.alloc.wake()
 	}
+}
+
+// Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the
+// hot window (see HotWindow). It returns the number of mappings it closed.
+func (l *CommitLog) Tick(hotBytes int64) (closed int) {
+	l.RetryAllocation()
 	l.recentFrom.Store(int64(l.tickedAt))
 	l.tickedAt = l.Wrote()
 	l.prewrite.noteGrowth(int64(l.tickedAt) - l.recentFrom.Load())
