@@ -60,7 +60,8 @@ var commandArguments = map[string]string{
 	"topic create": "New", "topic update": "T -q 5", "topic describe": "T", "topic delete": "T -y", "topic export": "T",
 	"topic import": "T DIR/export",
 	"group create": "new", "group update": "g --retries 3", "group delete": "g -y", "group describe": "g", "group lag": "g",
-	"group members": "g", "group seek": "g --to beginning -y", "group stack": "g c", "group why": "g",
+	"group members": "g", "group unsubscribe": "g T --yes",
+	"group seek": "g --to beginning -y", "group stack": "g c", "group why": "g",
 	"message id": "T ID1", "message key": "T k", "message offset": "T 0 0", "message history": "T ID1", "message redeliver": "T ID1 g",
 	"dlq redrive": "g -y", "dlq skip": "g -y", "lite lag": "g", "lite parent": "T", "lite describe": "T l",
 	"cluster add": "broker-a --all-topics --wait 0s", "cluster retire": "broker-a --dry-run --wait 0s", "cluster adopt": "broker-a",
@@ -117,6 +118,7 @@ func TestEveryCommandNamesABrokerThatIsDown(t *testing.T) {
 		"group delete": false, "topic create": false, "topic update": false, "topic delete": false, "config set": false,
 		"quota set": false, "apply": false, "cluster export": false, "topic export": false, "message key": false, "backup": false,
 		"produce": true, "consume": true, "cluster status": true, "mqadmin resetOffsetByTime": true, "mqadmin deleteTopic": true,
+		"group unsubscribe": false,
 	}
 	for _, path := range commandPaths(allCommands()) {
 		a.fillTopicAndGroup()
