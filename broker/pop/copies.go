@@ -3,7 +3,6 @@ package pop
 import (
 	"bytes"
 	"errors"
-	"slices"
 
 	"peregrine/internal/message"
 	"peregrine/store"
@@ -55,23 +54,6 @@ func (sub *subscription) placeOf(d *delivery) (*store.Queue, message.QueueOffset
 func (sub *subscription) place(d *delivery) store.Place {
 	source, offset := sub.placeOf(d)
 	return store.Place{Queue: source, Offset: offset}
-}
-
-// prefetch brings the messages of the first deliveries into memory, and returns their number. The
-// caller must not hold sub.mu.
-func (sub *subscription) prefetch(list []*delivery) (fetched int) {
-	places := make([]store.Place, min(len(list), entriesPerRecord))
-	sub.visit(func(*subscription) {
-		for i := range places {
-			if list[i].queue != nil {
-				places[i] = sub.place(list[i])
-			}
-		}
-	})
-	if !slices.ContainsFunc(places, store.Place.NeedsPrefetch) {
-		return len(places)
-	}
-	return sub.s.o.Store.Prefetch(sub.account(), sub.group, places)
 }
 
 func (d *delivery) copyEntry(copyEnd message.QueueOffset) entry {
