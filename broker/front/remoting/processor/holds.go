@@ -18,7 +18,8 @@ func (s *service) unsubscribeGroup(r *Request, h wire.TopicGroupRequestHeader) w
 			names.Quote(h.Group), names.Quote(h.Topic)))
 	}
 	if s.Offsets.Of(h.Group, h.Topic) == nil {
-		return failure(wire.ResponseQueryNotFound, fmt.Sprintf("group %s has no offsets in topic %s", names.Quote(h.Group), names.Quote(h.Topic)))
+		return failure(wire.ResponseQueryNotFound,
+			fmt.Sprintf("group %s has no offsets in topic %s", names.Quote(h.Group), names.Quote(h.Topic)))
 	}
 	s.Offsets.EndActivity(h.Group, h.Topic)
 	rejection := s.State.FlushSynced(statelog.Offsets)
