@@ -97,9 +97,6 @@ func (s *Service) MemoryWindow() int64 {
 	return s.memoryBytes / 100 * int64(s.config.Load().AccessMessageInMemoryMaxRatio)
 }
 
-// memberNameBytes is enough for the longest name of a group and the id of a connection.
-const memberNameBytes = 280
-
 // Delivered records that res was sent to the consumer: it updates the group's pull offset and the
 // traffic statistics.
 //
@@ -109,26 +106,7 @@ func (s *Service) Delivered(r *Request, res *Result) {
 		return // pulls of queues that never had a message must not fill the table of positions
 	}
 	if !r.footprint.noPosition {
-		var resetClient uint32
-		if res.Status == StatusOffsetReset || r.rewound != StatusFound {
-			resetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
-		}
-		// A tool that looks at messages under a group's name is no member, and its filter does not
-		// count.
-		online := s.clients.LookupGroup(r.group.NameBytes())
-		var wanted *filter.Matcher
-		if online != nil && !online.Broadcasting() {
-			wanted = r.filter
-		}
-		s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, offsets.Pull{
-			From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, IsRewind: r.rewound != StatusFound,
-			Reader: uint32(r.Conn), ResetClient: resetClient, Filter: wanted,
-		})
-		if online != nil && online.Broadcasting() {
-			var name [memberNameBytes]byte
-			member := offsets.AppendMemberName(name[:0], r.group.Name(), uint64(r.Conn))
-			s.pulled.Advance(r.Account, member, r.topic.NameBytes(), r.id, offsets.Pull{From: r.Offset, Next: res.Next})
-		}
+		s.notePosition(r, res)
 	}
 	if res.Messages == 0 {
 		return
@@ -194,5 +172,33 @@ func (s *Service) WakeTopic(topic string) {
 		for id := range min(t.Config().ReadQueueNums, topics.QueueNumsMax) {
 			s.WakeQueue(topic, message.QueueID(id))
 		}
+	}
+}
+
+// memberNameBytes is enough for the longest name of a group and the id of a connection.
+const memberNameBytes = 280
+
+// notePosition records how far a pull has got, and what it tells about its group.
+//
+// hot: 0 allocs once the group is known.
+func (s *Service) notePosition(r *Request, res *Result) {
+	pull := offsets.Pull{From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, IsRewind: r.rewound != StatusFound,
+		Reader: uint32(r.Conn)}
+	if res.Status == StatusOffsetReset || pull.IsRewind {
+		pull.ResetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
+	}
+	// A tool that looks at messages under a group's name is no member, and its filter does not
+	// count.
+	online := s.clients.LookupGroup(r.group.NameBytes())
+	broadcasts := online != nil && online.Broadcasting()
+	if online != nil && !broadcasts {
+		pull.Filter = r.filter
+	}
+	s.pulled.Advance(r.Account, r.group.NameBytes(), r.topic.NameBytes(), r.id, pull)
+
+	if broadcasts {
+		var name [memberNameBytes]byte
+		member := offsets.AppendMemberName(name[:0], r.group.Name(), uint64(r.Conn))
+		s.pulled.Advance(r.Account, member, r.topic.NameBytes(), r.id, offsets.Pull{From: r.Offset, Next: res.Next})
 	}
 }
