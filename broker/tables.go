@@ -201,7 +201,7 @@ func (b *Broker) forgetAbsentGroups() {
 	}
 	members := map[string]bool{}
 	for _, name := range b.pulled.Groups() {
-		group, _, isMember := offsets.SplitMemberName(name)
+		group, isMember := offsets.GroupOfName(name)
 		if isMember && !members[group] {
 			members[group] = true
 			for _, c := range b.clients.Consumers(group) {

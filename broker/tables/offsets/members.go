@@ -17,9 +17,9 @@ func AppendMemberName(dst []byte, group string, conn uint64) []byte {
 	return strconv.AppendUint(append(append(dst, group...), memberSeparator...), conn, 10)
 }
 
-// SplitMemberName is the inverse of AppendMemberName. The name of a group is returned as it is.
-func SplitMemberName(name string) (group string, conn uint64, isMember bool) {
-	group, number, isMember := strings.Cut(name, memberSeparator)
-	conn, _ = strconv.ParseUint(number, 10, 64)
-	return group, conn, isMember
+// GroupOfName returns the group in a name from AppendMemberName. The name of a group is returned as
+// it is.
+func GroupOfName(name string) (group string, isMember bool) {
+	group, _, isMember = strings.Cut(name, memberSeparator)
+	return group, isMember
 }
