@@ -50,6 +50,7 @@ type diskUse struct {
 	moveRoom   int64 // the bytes that a move can write beside the log
 	totalBytes int64 // of the log's partition
 	full       bool  // above the limit for sends
+	fillsSoon  bool  // see pressure
 	past       base.RoomPast
 	// short is set while there is too little space to resume rejected sends.
 	short *DiskFullError
@@ -102,7 +103,22 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			worst.pct = pct
 		}
 	}
+	// Freeing a file can take a second, and on a small disk a fast producer needs less for the space
+	// between the two limits. An early deletion is harmless only if it spares the owed messages.
+	if set.Force.IsAuto() && set.Retention.Forcing == base.ForceUnlessOwed {
+		worst.fillsSoon = worst.rejectRoom < min(s.log.RecentGrowth(), worst.totalBytes/4)
+	}
 	return worst, nil
+}
+
+// needsPass reports whether retention may have to delete unexpired files.
+func (d *diskUse) needsPass() bool { return d.forceRoom < 0 || d.fillsSoon }
+
+// checkGrowth does not wait for the next tick, which may be too late on a small disk.
+func (s *Store) checkGrowth() {
+	if disk := s.cleaner.disk(); disk.needsPass() {
+		s.cleaner.makeSpace()
+	}
 }
 
 // checkDisk rejects appends once usage exceeds diskSpaceWarningLevelRatio and accepts them again
@@ -126,7 +142,7 @@ func (s *Store) checkDisk() {
 	s.usedPct.Store(int64(worst.pct))
 	s.noteRoom(allocated, &worst)
 	s.log.SetRoomPast(worst.past)
-	if worst.forceRoom < 0 {
+	if worst.needsPass() {
 		s.cleaner.makeSpace()
 	}
 	switch limit := s.set.Current().Reject; {

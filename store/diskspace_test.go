@@ -89,6 +89,30 @@ func TestDiskLimits(t *testing.T) {
 	}
 }
 
+func TestRetentionBeginsEarlyForAFastProducer(t *testing.T) {
+	for settings, deletesEarly := range map[string]bool{
+		"": true, "diskSpaceCleanForciblyRatio=85": false, "cleanFileForciblyEnable=true": false,
+	} {
+		fsys := faultfs.New()
+		fsys.SetCapacity(64<<20, 32<<20)
+		set := configured(t, fsys, strings.Fields(settings+" mappedFileSizeCommitLog=2097152 mappedFileSizeConsumeQueue=4000")...)
+		s := openTest(t, fsys, set)
+		sendAll(t, s, "T", strings.Repeat("x", 100_000), 130, false)
+		s.log.AwaitAllocator()
+		testutil.Equal(t, "whether the disk is above the ratio", s.cleaner.pressure().needsSpace, false)
+		testutil.Equal(t, "whether the disk fills soon with "+settings, s.cleaner.pressure().fillsSoon, deletesEarly)
+
+		// Neither a producer that has stopped nor the log of an earlier run counts as growth.
+		s.tick()
+		s.tick()
+		testutil.Equal(t, "whether an idle disk fills soon", s.cleaner.pressure().fillsSoon, false)
+		closeTest(t, s, false)
+		s = openTest(t, fsys, set)
+		testutil.Equal(t, "whether the disk fills soon after a start", s.cleaner.pressure().fillsSoon, false)
+		s.abandon()
+	}
+}
+
 func TestStartOnFullDisk(t *testing.T) {
 	fsys, set := faultfs.New(), storetest.Settings("/s")
 	s := openTest(t, fsys, set)

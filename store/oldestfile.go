@@ -19,7 +19,7 @@ func (c *cleaner) pressure() pressure { return c.pressureOf(c.disk()) }
 
 func (c *cleaner) pressureOf(disk diskUse) pressure {
 	set := c.set()
-	return pressure{forcing: set.Forcing, needsSpace: disk.forceRoom < 0,
+	return pressure{forcing: set.Forcing, needsSpace: disk.forceRoom < 0, fillsSoon: disk.fillsSoon,
 		blocksConsumers:  disk.known && disk.past.Retries < base.AllocationEnd(1, c.s.set.SegmentBytes),
 		exceedsOwedRatio: set.IsUsedPctSet && disk.pct > set.UsedPct}
 }

@@ -187,7 +187,7 @@ func (c *cleaner) pass() {
 		due = true
 	}
 	disk := c.disk()
-	if due || !disk.known || disk.pct > c.set().UsedPct || disk.forceRoom < 0 {
+	if due || !disk.known || disk.pct > c.set().UsedPct || disk.needsPass() {
 		// Give moved messages up only when the log has nothing else to give.
 		if isStuck := c.deleteExpired(now); isStuck && c.canGiveUpMoved(c.pressure()) {
 			c.hasGivenUpAll = !c.sweep(true)
@@ -247,7 +247,7 @@ func (c *cleaner) deleteExpired(now time.Time) (isStuck bool) {
 			c.warnIfStuck(f)
 			return false
 		}
-		if deleted > 0 && !c.pause(c.set().FilePause) {
+		if deleted > 0 && !known.fillsSoon && !c.pause(c.set().FilePause) {
 			return false
 		}
 		if isHeld = !c.deleteUnlessOwed(f, known); isHeld {

@@ -140,7 +140,7 @@ func open(
 	dir.Layout = nil
 	s.cleaner = newCleaner(s)
 	// A fast producer can cross both limits of a small disk between two ticks.
-	s.log.NeedsSpace = s.cleaner.makeSpace
+	s.log.OnAllocation = s.checkGrowth
 	s.log.Prime()
 	s.checkDisk()
 	s.warnAboutDisk()

@@ -20,6 +20,8 @@ type pressure struct {
 	forcing base.Forcing
 	// needsSpace means that the disk is above diskSpaceCleanForciblyRatio.
 	needsSpace bool
+	// fillsSoon means that the producers would reach the limit for sends while a file is being freed.
+	fillsSoon bool
 	// blocksConsumers means that even retries are rejected, so that waiting may never free space.
 	blocksConsumers bool
 	// exceedsOwedRatio means that the user has set diskMaxUsedSpaceRatio, and the disk is above it.
@@ -27,13 +29,15 @@ type pressure struct {
 }
 
 // isUrgent reports whether files may go before they have expired.
-func (p pressure) isUrgent() bool { return p.needsSpace && p.forcing != base.ForceNever }
+func (p pressure) isUrgent() bool {
+	return (p.needsSpace || p.fillsSoon) && p.forcing != base.ForceNever
+}
 
 // mayGiveUp returns the kinds of owed messages that may be deleted if nothing else frees space. By
 // default an unexpired message is never given up, and sends are rejected instead.
 func (p pressure) mayGiveUp(isExpired bool) kindSet {
 	switch {
-	case p.isUrgent() && (isExpired || p.forcing == base.ForceAlways):
+	case p.needsSpace && p.forcing != base.ForceNever && (isExpired || p.forcing == base.ForceAlways):
 		return allKinds
 	case isExpired && (p.needsSpace || p.exceedsOwedRatio):
 		return unreadKinds

@@ -11,6 +11,7 @@ func TestDecide(t *testing.T) {
 	var (
 		expired   change = func(f *facts) { f.isExpired = true }
 		full      change = func(f *facts) { f.needsSpace = true }
+		fast      change = func(f *facts) { f.fillsSoon = true }
 		overRatio change = func(f *facts) { f.exceedsOwedRatio = true }
 		gone      change = func(f *facts) { f.isGone, f.isExpired = true, true }
 		forced    change = func(f *facts) { f.forcing = base.ForceAlways }
@@ -39,6 +40,8 @@ func TestDecide(t *testing.T) {
 		"full disk":                              {[]change{full}, deletes},
 		"full disk that may not force":           {[]change{full, notForced}, keeps},
 		"full disk without room, nothing owed":   {[]change{full, noRoom}, deletes},
+		"fast producers":                         {[]change{fast, fewUnread}, deletes},
+		"fast producers, owed log, expired":      {[]change{fast, expired, allUnread}, keeps},
 		"few owed, expired":                      {[]change{expired, fewUnread, fewPending}, deletes},
 		"few owed, full disk":                    {[]change{full, fewUnread, fewPending}, deletes},
 		"few owed, expired and full":             {[]change{expired, full, fewUnread}, deletes},

@@ -166,8 +166,8 @@ func (a *allocator) fill() error {
 			return err
 		}
 		a.broadcast()
-		if _, err := l.set.Current().Force.Check(l.fsys, l.set.EmptiestLogDir(l.fsys), 0); err != nil && l.NeedsSpace != nil {
-			l.NeedsSpace()
+		if l.OnAllocation != nil {
+			l.OnAllocation()
 		}
 		l.prefault.allocationGrew()
 		l.prewrite.wake()

@@ -20,9 +20,9 @@ type cacheLinePad [128]byte
 // CommitLog is the append-only message log. It implements flush.Log. Appends, syncs and reads are
 // safe for concurrent use.
 type CommitLog struct {
-	// NeedsSpace, if it is set before Start, is called after each allocation that leaves the disk
-	// above diskSpaceCleanForciblyRatio. It must not block.
-	NeedsSpace func()
+	// OnAllocation, if it is set before Start, is called whenever the log has taken more disk space.
+	// The next allocation waits for it.
+	OnAllocation func()
 
 	fsys   sysio.FS
 	set    base.Settings
@@ -391,6 +391,11 @@ func (l *CommitLog) RetryAllocation() {
 	if l.noSpaceCause() != nil {
 		l.alloc.wake()
 	}
+}
+
+// RecentGrowth returns how many bytes were appended in the last one to two seconds.
+func (l *CommitLog) RecentGrowth() int64 {
+	return int64(l.Wrote()) - max(l.recentFrom.Load(), int64(l.alloc.origin))
 }
 
 // Tick does the periodic work; one goroutine calls it once a second. hotBytes is the size of the

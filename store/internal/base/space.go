@@ -14,6 +14,9 @@ type DiskLimit struct {
 	FloorBytes int64
 }
 
+// IsAuto reports whether the configuration leaves the limit to the broker.
+func (d DiskLimit) IsAuto() bool { return d.FloorBytes > 0 }
+
 // Room returns how many more bytes fit within the limit. It is negative above the limit.
 func (d DiskLimit) Room(u sysio.Usage) int64 {
 	all, percent := u.Used+u.Usable, int64(d.Percent)
@@ -21,7 +24,7 @@ func (d DiskLimit) Room(u sysio.Usage) int64 {
 		return unlimited // some network file systems report no size
 	}
 	room := all/100*percent + all%100*percent/100 - u.Used
-	if d.FloorBytes > 0 {
+	if d.IsAuto() {
 		return max(room, u.Usable-d.FloorBytes)
 	}
 	return room
