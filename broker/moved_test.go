@@ -270,6 +270,39 @@ func TestFewOwedMessagesNeverFillASmallDisk(t *testing.T) {
 	})
 }
 
+// Retention can free the files behind the oldest file only if it has room to move that whole file.
+func TestDiskWithLargeFilesDrainsBehindAFileThatIsWhollyOwed(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		const messagesPerFile = 160
+		disk := faultfs.New()
+		disk.SetCapacity(48<<20, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false", "mappedFileSizeCommitLog=8388608"))
+		c := b.Admin
+		for _, name := range []string{"Away", "Late"} {
+			c.CreateTopic(name, 1)
+			b.UpdateGroup(`{"groupName":"` + name + `"}`)
+			commitOffset(c, name, name, 0)
+		}
+		for range messagesPerFile {
+			c.MustSend(SendHeader("Away", 0, ""), make([]byte, 50_000))
+		}
+		var sent int64
+		for ; c.Send(SendHeader("Late", 0, ""), make([]byte, 50_000)).Code == 0; sent++ {
+			time.Sleep(time.Second)
+		}
+		testutil.Equal(t, "whether half of the disk was used", (messagesPerFile+sent)*50_000 > 24<<20, true)
+
+		commitOffset(c, "Late", "Late", sent)
+		time.Sleep(time.Minute)
+		for range messagesPerFile {
+			c.MustSend(SendHeader("Late", 0, ""), make([]byte, 50_000))
+			time.Sleep(time.Second)
+		}
+		testutil.Equal(t, "the owed messages", len(c.Drain("Away", 0, 0, messagesPerFile)), messagesPerFile)
+	})
+}
+
 // The listener fails for every message until the disk is full, and then works again.
 func TestDiskThatIsFullOfRetriesDrains(t *testing.T) {
 	t.Parallel()

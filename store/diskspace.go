@@ -62,7 +62,7 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	worst := diskUse{known: true, forceRoom: math.MaxInt64, rejectRoom: math.MaxInt64,
 		past: base.RoomPast{Retries: math.MaxInt64, Deliveries: math.MaxInt64}}
 	set := s.set.Current()
-	resume := base.DiskLimit{Percent: set.Reject.Percent - resumePercent, FloorBytes: set.Reject.FloorBytes / 4 * 5}
+	isDefault := set.Reject.IsAuto() && set.Force.IsAuto() && set.Retention.Forcing == base.ForceUnlessOwed
 	for i, dir := range []string{s.LogDir(), s.set.QueueDir} {
 		u, err := s.fsys.DiskUsage(dir)
 		if err != nil {
@@ -83,20 +83,28 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			u.Used -= freed
 			u.Usable += freed
 		}
+		reject, force := set.Reject, set.Force
+		if isDefault {
+			lower := percentForMove(u, min(s.cleaner.owed.Load().bytes, s.set.SegmentBytes))
+			reject.Percent -= lower
+			force.Percent -= lower
+		}
+		resume := base.DiskLimit{Percent: reject.Percent - resumePercent, FloorBytes: reject.FloorBytes / 4 * 5}
+
 		// The log is allocated in steps, so it can stop growing up to one step before the limit for
 		// sends. That step does not count as room.
-		room := set.Reject.Room(u)
+		room := reject.Room(u)
 		rejectRoom := room - base.AllocationEnd(1, s.set.SegmentBytes)
-		forceRoom := min(set.Force.Room(u), rejectRoom)
+		forceRoom := min(force.Room(u), rejectRoom)
 		worst.rejectRoom = min(worst.rejectRoom, rejectRoom)
 		worst.forceRoom = min(worst.forceRoom, forceRoom)
 		if lacking := -max(forceRoom, resume.Room(u)); lacking > 0 && !worst.full {
 			worst.full = room < 0
-			worst.short = set.Reject.Exceeded(dir, u, room+lacking)
+			worst.short = reject.Exceeded(dir, u, room+lacking)
 			enough := sysio.Usage{Total: u.Total, Used: u.Used - lacking, Usable: u.Usable + lacking}
 			worst.short.ResumePct = enough.UsedPercent()
 		}
-		past := set.Reject.Past(u, s.set.SegmentBytes)
+		past := reject.Past(u, s.set.SegmentBytes)
 		worst.past = base.RoomPast{Retries: min(worst.past.Retries, past.Retries), Deliveries: min(worst.past.Deliveries, past.Deliveries)}
 		if pct := u.UsedPercent(); pct > worst.pct {
 			worst.path = dir
@@ -105,10 +113,19 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	}
 	// Freeing a file can take a second, and on a small disk a fast producer needs less for the space
 	// between the two limits. An early deletion is harmless only if it spares the owed messages.
-	if set.Force.IsAuto() && set.Retention.Forcing == base.ForceUnlessOwed {
-		worst.fillsSoon = worst.rejectRoom < min(s.log.RecentGrowth(), worst.totalBytes/4)
-	}
+	worst.fillsSoon = isDefault && worst.rejectRoom < min(s.log.RecentGrowth(), worst.totalBytes/4)
 	return worst, nil
+}
+
+// percentForMove returns by how much the automatic limits are lowered, so that the space behind
+// them is enough to move so many bytes; see base.DiskLimit.Past. A disk that is too small for that
+// keeps its limits, because it could otherwise not even hold two log files.
+func percentForMove(u sysio.Usage, bytes int64) int {
+	needed := int(math.Ceil(1.5 * 100 * float64(bytes) / float64(max(u.Used+u.Usable, 1))))
+	if needed > reservePercentMax {
+		return 0
+	}
+	return max(needed-(100-rejectPercent), 0)
 }
 
 // needsPass reports whether retention may have to delete unexpired files.

@@ -229,3 +229,12 @@ func TestDiskFilledByTheLogStaysUnhealthyAndStartsRetention(t *testing.T) {
 		testutil.Eventually(t, "health", func() bool { s.tick(); return s.Health() == nil })
 	})
 }
+
+func TestPercentForMove(t *testing.T) {
+	for _, c := range []struct {
+		diskGiB, owedMiB int64
+		want             int
+	}{{100, 1024, 0}, {15, 1024, 0}, {10, 1024, 5}, {10, 600, 0}, {5, 1024, 20}, {4, 1024, 28}, {2, 1024, 0}, {0, 1024, 0}} {
+		testutil.Equal(t, fmt.Sprint(c), percentForMove(sysio.Usage{Usable: c.diskGiB << 30}, c.owedMiB<<20), c.want)
+	}
+}

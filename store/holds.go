@@ -71,6 +71,7 @@ type owed struct {
 	// the dispatched log.
 	from           message.PhyOffset
 	holds          []Hold // largest first
+	bytes          int64  // of all holds
 	givesUpExpired bool   // see Store.GivesUpExpired
 }
 
@@ -132,6 +133,7 @@ func (c *cleaner) surveyOwed() {
 		// A backlog of which the group's filter selects nothing is no hold.
 		if bytes > 1 {
 			byHolder[holder] = h
+			next.bytes += bytes
 		}
 	}
 	if c.set().Forcing != base.ForceAlways {

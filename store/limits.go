@@ -41,6 +41,8 @@ const (
 	// The automatic disk limits are Apache's ratios, but only while less than their floor is free.
 	rejectPercent, rejectFloorBytes = 90, 4 << 30
 	forcePercent, forceFloorBytes   = 85, 8 << 30
+	// reservePercentMax bounds the space behind the automatic limit for sends.
+	reservePercentMax = 40
 	// usedPercent is the automatic diskMaxUsedSpaceRatio.
 	usedPercent = 75
 	// resumePercent is how far usage must fall below the limit before sends are accepted again.
