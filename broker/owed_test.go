@@ -508,12 +508,18 @@ func TestSlaveKeepsWhatAGroupIsOwed(t *testing.T) {
 	expectLogFreed(slave)
 }
 
-// The commit cannot reach a slave that has no room for the log before it.
-func TestFullSlaveLearnsFromItsMasterThatNothingIsOwed(t *testing.T) {
+// The commit cannot reach a slave that has no room for the log before it. The group's one old
+// message in another topic must not hide its progress.
+func TestFullSlaveLearnsFromItsMasterWhatIsNoLongerOwed(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsGRPCReplica(), With(pendingSettings...), With("allAckInSyncStateSet=false")).Pair()
+	master.Admin.Put("Quiet", "k=old")
 	lagBehindEverything(master)
-	testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })
+	commitOffset(master.Admin, "g", "Quiet", 0)
+	master.Admin.FillLog(master)
+	testutil.Eventually(t, "the slave's offsets", func() bool {
+		return slave.Parts().Offsets.Of("g", "Filler") != nil && slave.Parts().Offsets.Of("g", "Quiet") != nil
+	})
 	fillDisk(slave.Disk.(*faultfs.FS), 99)
 	for master.Store.Wrote() <= slave.Store.CommitLog().AllocatedEnd() {
 		master.Admin.FillLog(master)
@@ -530,6 +536,7 @@ func TestFullSlaveLearnsFromItsMasterThatNothingIsOwed(t *testing.T) {
 		master.Store.DeleteExpiredLog()
 		return slave.Store.MinPhy() > 0
 	})
+	testutil.Equal(t, "the old message", slave.Store.Queue("Quiet", 0).First(), 0)
 	testutil.Equal(t, "the slave's copy of the offset", slave.Parts().Offsets.Of("g", "Filler")[0], 0)
 	testutil.Equal(t, "losses", len(slave.Store.Losses().List()), 0)
 	runRetention(slave)

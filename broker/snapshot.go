@@ -130,10 +130,14 @@ func (r *role) connect(addr string) *upstream.Master {
 // askMaster returns the master's state, and compares its clock with ours.
 func (r *role) askMaster(ctx context.Context, m *upstream.Master) (upstream.Info, error) {
 	st := r.b.store
+	ask := m.Info
+	if st.IsHeld() || st.AppendError() != nil {
+		ask = m.InfoWithHolders
+	}
 	asked := message.SteadyNow()
-	info, err := m.Info(ctx)
+	info, err := ask(ctx)
 	took := message.SteadyNow() - asked
-	st.SetOwedOnMaster(info.OwedFrom)
+	st.SetOwedOnMaster(info.OwedFrom, info.OwedByHolder)
 	switch {
 	case err != nil || took > clockRoundTripMax:
 	case info.Time == 0: // Apache RocketMQ

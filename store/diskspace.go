@@ -111,8 +111,9 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			worst.pct = pct
 		}
 	}
-	// Freeing a file can take a second, and on a small disk a fast producer needs less for the space
-	// between the two limits. An early deletion is harmless only if it spares the owed messages.
+	// Freeing a file can take a second, and on a small disk a fast producer needs less for the
+	// space between the two limits. An early deletion is harmless only if it spares the owed
+	// messages.
 	worst.fillsSoon = isDefault && worst.rejectRoom < min(s.log.RecentGrowth(), worst.totalBytes/4)
 	return worst, nil
 }

@@ -66,10 +66,8 @@ func (h Hold) Remedy() string {
 
 // owed is the result of one look at all backlogs. It does not change once it is published.
 type owed struct {
-	at time.Time
-	// from is the log offset of the first owed message, apart from dead letters. It is not beyond
-	// the dispatched log.
-	from           message.PhyOffset
+	at             time.Time
+	passed         passed // not beyond the dispatched log
 	holds          []Hold // largest first
 	bytes          int64  // of all holds
 	givesUpExpired bool   // see Store.GivesUpExpired
@@ -83,42 +81,24 @@ func (r RetentionStats) NotableHold() Hold {
 	return Hold{}
 }
 
-// OwedFrom returns the log offset before which the last pass of retention has found no owed
-// message. A master tells its slaves; see SetOwedOnMaster.
-func (s *Store) OwedFrom() message.PhyOffset { return s.cleaner.owed.Load().from }
-
-// SetOwedOnMaster passes the master's OwedFrom to a slave. A slave learns of the consumers'
-// progress from the log. Once its disk is full it cannot copy the log any more, so without this it
-// would keep its files for groups that have long passed them, and never recover.
-func (s *Store) SetOwedOnMaster(from message.PhyOffset) { s.cleaner.owedOnMaster.Store(int64(from)) }
-
-// PassedOnMaster returns the offset of SetOwedOnMaster, or 0 on a master.
-func (s *Store) PassedOnMaster() message.PhyOffset {
-	if !s.log.IsReplica() {
-		return 0
-	}
-	return message.PhyOffset(s.cleaner.owedOnMaster.Load())
-}
-
 // surveyOwed finds the holds, and publishes the result. It reads one unit for each queue with a
 // backlog, and some more if the backlog begins before the newest file. The caller holds passMu.
 func (c *cleaner) surveyOwed() {
-	next := &owed{at: time.Now(), from: c.dispatched(), givesUpExpired: c.pressure().mayGiveUp(true) != noKinds}
+	next := &owed{at: time.Now(), givesUpExpired: c.pressure().mayGiveUp(true) != noKinds}
+	next.passed = passed{byHolder: map[holderID]message.PhyOffset{}, others: min(c.dispatched(), c.s.newestFileStart())}
 	var backlogs []Backlog
 	if c.s.log.OldestDeletable() != nil || c.s.moved.Bytes() > 0 {
 		backlogs = c.s.listOwed()
 	} else {
-		next.from = c.s.MinPhy() // no file can go, so spare the services the question
+		next.passed.others = c.s.MinPhy() // no file can go, so spare the services the question
 	}
 	byHolder := map[Hold]Hold{}
 	for _, b := range backlogs {
 		from := c.s.firstOwed(b)
 		if b.Kind == BacklogUnconsumed {
-			from = max(from, c.s.PassedOnMaster())
+			from = max(from, c.onMaster().of(b))
 		}
-		if b.Kind != BacklogDeadLetters {
-			next.from = min(next.from, from)
-		}
+		next.passed.add(b, from)
 		if from >= c.s.newestFileStart() {
 			continue
 		}

@@ -41,7 +41,7 @@ func (c *cleaner) factsOfAge(f *format.Segment, now time.Time) (facts, error) {
 
 // addOwed completes the facts about f, and returns the parts of the backlogs that are in f.
 func (c *cleaner) addOwed(f *format.Segment, known *facts) ([]portion, error) {
-	backlogs := slices.DeleteFunc(c.s.listOwed(), func(b Backlog) bool { return c.isPassedOnMaster(b.Kind, f.End) })
+	backlogs := slices.DeleteFunc(c.s.listOwed(), func(b Backlog) bool { return c.isPassedOnMaster(b, f.End) })
 	portions, err := c.s.portionsInLog(backlogs, f.Start, f.End)
 	if err != nil {
 		return nil, err
@@ -59,16 +59,6 @@ func (c *cleaner) addOwed(f *format.Segment, known *facts) ([]portion, error) {
 
 func (s *Store) newestFileStart() message.PhyOffset {
 	return s.Wrote() - s.Wrote()%message.PhyOffset(s.set.SegmentBytes)
-}
-
-// isPassedOnMaster reports whether a slave may take its master's word that no message of a kind is
-// owed before a log offset; see Store.SetOwedOnMaster. For pending messages it does so only if it
-// must, because the records that have ended them may not have reached the slave.
-func (c *cleaner) isPassedOnMaster(kind BacklogKind, end message.PhyOffset) bool {
-	if kind == BacklogDeadLetters || end > c.s.PassedOnMaster() {
-		return false
-	}
-	return kind == BacklogUnconsumed || errors.Is(c.s.Health(), ErrDiskFull)
 }
 
 func (c *cleaner) staysForOwed(f *format.Segment, known facts) bool {

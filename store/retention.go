@@ -72,8 +72,8 @@ type cleaner struct {
 	// See Store.RetainBacklogs and Store.RetainUnread.
 	backlogs, unread hooks[iter.Seq[Backlog]]
 
-	owed         atomic.Pointer[owed] // of the last survey; never nil
-	owedOnMaster atomic.Int64         // see Store.SetOwedOnMaster
+	owed           atomic.Pointer[owed]   // of the last survey; never nil
+	passedOnMaster atomic.Pointer[passed] // see Store.SetOwedOnMaster
 	// isHeld says that the last pass wanted to delete a file, and has kept it for owed messages.
 	// The next passes try again at any hour, so that a seek or a deletion frees the space soon.
 	isHeld        atomic.Bool

@@ -144,7 +144,7 @@ func (s *sweeper) smallFileBytes() int64 { return min(s.s.set.SegmentBytes/8, sm
 func (s *sweeper) portionsIn(runs []moved.Run, end message.PhyOffset) (portions []portion) {
 	for _, r := range runs {
 		for _, b := range s.backlogs[r.Name] {
-			if from := max(b.From, b.Queue.First(), r.First); from < r.End && !s.isPassedOnMaster(b.Kind, end) {
+			if from := max(b.From, b.Queue.First(), r.First); from < r.End && !s.isPassedOnMaster(b, end) {
 				portions = append(portions, portion{b, from, r.End})
 			}
 		}

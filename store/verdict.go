@@ -20,7 +20,8 @@ type pressure struct {
 	forcing base.Forcing
 	// needsSpace means that the disk is above diskSpaceCleanForciblyRatio.
 	needsSpace bool
-	// fillsSoon means that the producers would reach the limit for sends while a file is being freed.
+	// fillsSoon means that the producers would reach the limit for sends while a file is being
+	// freed.
 	fillsSoon bool
 	// blocksConsumers means that even retries are rejected, so that waiting may never free space.
 	blocksConsumers bool

@@ -9,6 +9,10 @@ const RequestUnsubscribeGroup RequestCode = 29112
 // GroupHoldsKey is the key of a broker's runtime information that has a list of GroupHold as JSON.
 const GroupHoldsKey = "peregrineGroupHolds"
 
+// RuntimeOwedByHolder is a key like RuntimeSlowed, with which a full slave asks its master how far
+// each group has got. Package store writes and reads its value.
+const RuntimeOwedByHolder = "peregrineOwedByHolder"
+
 // GroupHold describes the messages that retention keeps for a group.
 type GroupHold struct {
 	Group string `json:"group"`

@@ -20,8 +20,8 @@ type cacheLinePad [128]byte
 // CommitLog is the append-only message log. It implements flush.Log. Appends, syncs and reads are
 // safe for concurrent use.
 type CommitLog struct {
-	// OnAllocation, if it is set before Start, is called whenever the log has taken more disk space.
-	// The next allocation waits for it.
+	// OnAllocation, if it is set before Start, is called whenever the log has taken more disk
+	// space. The next allocation waits for it.
 	OnAllocation func()
 
 	fsys   sysio.FS

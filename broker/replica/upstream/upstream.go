@@ -104,12 +104,13 @@ func (m *Master) Decode(ctx context.Context, code wire.RequestCode, header, resp
 
 // Info is a part of the response to GET_BROKER_RUNTIME_INFO.
 type Info struct {
-	First, End message.PhyOffset // of the log
-	OwedFrom   message.PhyOffset // see store.Store.OwedFrom; 0 if the master does not tell
-	Synced     message.PhyOffset // up to where the log is on the master's disk; likewise
-	Forks      string            // see store.Store.Forks
-	Boot       string            // differs after a restart
-	Active     bool              // false while a master is still taking over
+	First, End   message.PhyOffset // of the log
+	OwedFrom     message.PhyOffset // see store.Store.OwedFrom; 0 if the master does not tell
+	OwedByHolder string            // only from InfoWithHolders
+	Synced       message.PhyOffset // up to where the log is on the master's disk; likewise
+	Forks        string            // see store.Store.Forks
+	Boot         string            // differs after a restart
+	Active       bool              // false while a master is still taking over
 	// Logs is set if the master keeps its tables in the state log. History is their origin, and is
 	// empty until it has taken over.
 	Logs    bool
@@ -120,9 +121,18 @@ type Info struct {
 }
 
 // Info returns the master's state.
-func (m *Master) Info(ctx context.Context) (Info, error) {
+func (m *Master) Info(ctx context.Context) (Info, error) { return m.info(ctx, nil) }
+
+// InfoWithHolders is Info with store.Store.OwedByHolder.
+func (m *Master) InfoWithHolders(ctx context.Context) (Info, error) {
+	return m.info(ctx, &struct {
+		ByHolder bool `wire:"peregrineOwedByHolder"`
+	}{true})
+}
+
+func (m *Master) info(ctx context.Context, header any) (Info, error) {
 	var info wire.KVTable
-	if err := m.Decode(ctx, wire.RequestGetBrokerRuntimeInfo, nil, nil, &info); err != nil {
+	if err := m.Decode(ctx, wire.RequestGetBrokerRuntimeInfo, header, nil, &info); err != nil {
 		return Info{}, err
 	}
 	first, firstErr := strconv.ParseInt(info.Table["commitLogMinOffset"], 10, 64)
@@ -138,7 +148,7 @@ func (m *Master) Info(ctx context.Context) (Info, error) {
 		First: message.PhyOffset(max(first, 0)), End: message.PhyOffset(max(end, 0)), Active: info.Table["brokerActive"] != "false",
 		Logs: logs, History: history, Time: message.Millis(now), Clocks: info.Table["peregrineClocks"],
 		OwedFrom: message.PhyOffset(owedFrom), Synced: message.PhyOffset(synced), Forks: info.Table["peregrineForks"],
-		Boot: info.Table["bootTimestamp"],
+		Boot: info.Table["bootTimestamp"], OwedByHolder: info.Table[wire.RuntimeOwedByHolder],
 	}, nil
 }
 

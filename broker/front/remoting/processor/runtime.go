@@ -125,8 +125,8 @@ func (s *service) addCPUTime(r *Request, info map[string]string) {
 	}
 }
 
-// addRequested adds wire.RuntimeSlowed, wire.RuntimeBusyTimes, the release and
-// wire.RuntimeTopicBytes, likewise only on request.
+// addRequested adds wire.RuntimeSlowed, wire.RuntimeBusyTimes, the release, wire.RuntimeTopicBytes
+// and wire.RuntimeOwedByHolder, likewise only on request.
 func (s *service) addRequested(r *Request, info map[string]string) {
 	if _, asked := r.Cmd.GetExt(wire.RuntimeSlowed); asked && s.Slowed != nil {
 		text, _ := json.Marshal(s.Slowed()) // strings and numbers cannot fail
@@ -138,6 +138,9 @@ func (s *service) addRequested(r *Request, info map[string]string) {
 	if _, asked := r.Cmd.GetExt(wire.RuntimeTopicBytes); asked {
 		text, _ := json.Marshal(s.Monitor.TopicBytes(time.Second))
 		info[wire.RuntimeTopicBytes] = string(text)
+	}
+	if _, asked := r.Cmd.GetExt(wire.RuntimeOwedByHolder); asked {
+		info[wire.RuntimeOwedByHolder] = s.Store.OwedByHolder()
 	}
 }
 
