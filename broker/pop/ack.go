@@ -237,11 +237,26 @@ func (s *Service) changeInvisible(
 	return h, err
 }
 
-// DeadLetter moves a delivered message to the group's dead letter queue and acknowledges it.
-func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
+// DeadLetter moves a delivered message to the group's dead letter queue and acknowledges it. It
+// waits for a message that is only in the tier.
+func (s *Service) DeadLetter(group, topic string, h Handle) (rejection *wire.Error) {
+	attempt := s.deadLetterPopped
 	if h.isLite() {
-		return s.deadLetterLite(group, topic, h)
+		attempt = s.deadLetterLite
 	}
+	// Each attempt begins anew, because the delivery can end during the wait, which holds no lock.
+	err := store.AwaitFor(s.o.Offsets.OwnerOf(group, topic), func() (readErr error) {
+		rejection, readErr = attempt(group, topic, h)
+		return readErr
+	})
+	if err != nil {
+		return readFailed(err)
+	}
+	return rejection
+}
+
+// deadLetterPopped is one attempt of DeadLetter. After readErr it has changed nothing.
+func (s *Service) deadLetterPopped(group, topic string, h Handle) (rejection *wire.Error, readErr error) {
 	// The message is read from the disk before the lock is taken, so that pops and acks go on.
 	var place store.Place
 	stale := s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
@@ -249,7 +264,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 		return nil
 	})
 	if stale != nil {
-		return stale
+		return stale, nil
 	}
 	owner := s.o.Offsets.OwnerOf(group, topic)
 	if place.NeedsPrefetch() {
@@ -259,13 +274,13 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 	// As in expireRound, wait for a turn to copy before taking the subscription's lock, so that
 	// pops and acks go on during the wait.
 	defer s.awaitCopier(owner)()
-	return s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
+	rejection = s.withDelivery(subKey{group, topic}, h, store.Blocking, func(sub *subscription, d *delivery, _ message.Millis) *wire.Error {
 		var v message.View
 		if _, err := sub.readAgain(new(store.MessageReader), d, &v); isMissing(err) {
 			sub.noteLost(d)
 		} else if err != nil {
-			store.ChargeFetch(err, sub.account())
-			return readFailed(err)
+			readErr = err
+			return nil
 		} else if err := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, d.repeats)); err != nil {
 			return err
 		}
@@ -273,4 +288,5 @@ func (s *Service) DeadLetter(group, topic string, h Handle) *wire.Error {
 		// As for a retry, the ack follows the copy, so a crash between them loses nothing.
 		return sub.commit(d.queue.entry(opAck, d.offset))
 	})
+	return rejection, readErr
 }

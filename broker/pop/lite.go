@@ -299,13 +299,13 @@ func (s *Service) countLiteAck(err *wire.Error) {
 // hot: 0 allocs.
 func anyLite(handles []Handle) bool { return slices.ContainsFunc(handles, Handle.isLite) }
 
-// deadLetterLite is DeadLetter for a lite topic.
-func (s *Service) deadLetterLite(groupName, parent string, h Handle) *wire.Error {
+// deadLetterLite is deadLetterPopped for a lite topic.
+func (s *Service) deadLetterLite(groupName, parent string, h Handle) (rejection *wire.Error, readErr error) {
 	source, history, by, rejection := s.lite.Locate(groupName, parent, h)
 	group := s.o.Groups.Find(groupName)
 	topic := s.o.Topics.Find(parent)
 	if rejection != nil || group == nil || topic == nil {
-		return cmp.Or(rejection, ErrStaleHandle)
+		return cmp.Or(rejection, ErrStaleHandle), nil
 	}
 	defer s.awaitCopier(by)()
 	var v message.View
@@ -314,9 +314,9 @@ func (s *Service) deadLetterLite(groupName, parent string, h Handle) *wire.Error
 	if isMissing(err) {
 		s.counters.lost.Add(1)
 	} else if err != nil {
-		return readFailed(err)
+		return nil, err
 	} else if rejection := sub.deadLetter(&v, addCounts(v.ReconsumeTimes, history.Count)); rejection != nil {
-		return rejection
+		return rejection, nil
 	}
-	return s.lite.Ack(groupName, parent, h)
+	return s.lite.Ack(groupName, parent, h), nil
 }
