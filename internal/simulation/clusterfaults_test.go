@@ -252,8 +252,10 @@ func (s *simulation) fillNodeDisk(st step) {
 		return
 	}
 	n := s.failNode(st, false)
+	s.tick()
 	n.diskUsed = st.number("used")
 	n.fillDisk(n.diskUsed)
+	s.tick()
 	if n.process != nil {
 		n.process.metFaultyDisk = true
 	}
@@ -261,6 +263,7 @@ func (s *simulation) fillNodeDisk(st step) {
 
 func (s *simulation) freeDisks() {
 	s.reapDead()
+	s.tick()
 	s.cluster.sole = nil
 	for _, n := range s.cluster.nodes {
 		n.diskUsed = 0

@@ -207,13 +207,16 @@ type conditions struct {
 	cutShort  bool // it was starting or stopping, so background tasks may not have run
 	diskUsed  int  // percent
 	tierFails bool
+	// fullestNode is the percentage of the fullest disk of a cluster. That node may delete files
+	// which the master keeps, and the next election may or may not show it.
+	fullestNode int
 	// The broker learns only after a while that the disk has room, or that the tier works again.
 	mayReject, tierMayFail bool
 }
 
 func (c conditions) tierOn() bool { return c.cfg.Tier != "" }
 func (c conditions) forcesOut() bool {
-	return c.running && c.diskUsed > 85 && c.cfg.CleanFileForciblyEnable != "false"
+	return c.running && max(c.diskUsed, c.fullestNode) > 85 && c.cfg.CleanFileForciblyEnable != "false"
 }
 func (c conditions) rejectsSends() bool { return c.diskUsed > 90 }
 func (c conditions) exhausted() bool    { return c.diskUsed >= 100 }
@@ -227,9 +230,9 @@ func (c conditions) defaultHours() int64 {
 }
 
 // mayLose reports whether the disk limit may delete what is nowhere else. It waits for a tier that
-// works.
+// works, but a slave does not wait for its master's upload.
 func (c conditions) mayLose() bool {
-	return c.forcesOut() && (!c.tierOn() || c.tierMayFail || c.exhausted())
+	return c.forcesOut() && (!c.tierOn() || c.tierMayFail || c.exhausted() || c.fullestNode > 85)
 }
 
 func millis[T int | int64](n T) time.Duration { return time.Duration(n) * time.Millisecond }
@@ -245,7 +248,7 @@ func (o *model) elapse(c conditions, clock wall) {
 	o.wall = clock
 	o.wallMax = max(o.wallMax, clock)
 	o.tierUsed = o.tierUsed || c.tierOn()
-	o.wasExhausted = o.wasExhausted || c.exhausted()
+	o.wasExhausted = o.wasExhausted || c.exhausted() || c.fullestNode >= 100
 	o.lowestWall = min(cmp.Or(o.lowestWall, began), clock)
 	o.anyExpired = o.anyExpired || o.lowestWall.reached(clock, c.cfg.FileReservedTime)
 	if !c.cfg.MessageIndexEnable {

@@ -39,9 +39,7 @@ func replicaSettings(index int) []string {
 		peers = append(peers, fmt.Sprintf("n%d-%s%s", i, ip, controllerPort))
 	}
 	ip := replicaIPs[index]
-	// A disk that fills up would otherwise delete messages on one replica, which the next election
-	// may or may not show.
-	return slices.Concat(settings, baseSettings, []string{"cleanFileForciblyEnable=false", "bindAddress=" + ip, "brokerIP1=" + ip,
+	return slices.Concat(settings, baseSettings, []string{"bindAddress=" + ip, "brokerIP1=" + ip,
 		"namesrvAddr=" + strings.Join(namesrvs, ";"), "controllerDLegerPeers=" + strings.Join(peers, ";"),
 		fmt.Sprint("controllerDLegerSelfId=n", index), "peregrine.grpcListen=off", "peregrine.haAllow=" + strings.Join(replicaIPs, ","),
 		"peregrine.controllerAllow=10.0.0.0/24", "peregrine.graceMs=500"})

@@ -361,6 +361,9 @@ func (s *simulation) conditions() conditions {
 		c.running = true
 		c.cutShort = s.cluster.troubled
 		c.mayReject = s.isTroubled()
+		for _, n := range s.cluster.nodes {
+			c.fullestNode = max(c.fullestNode, n.diskUsed)
+		}
 	}
 	return c
 }
