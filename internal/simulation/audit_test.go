@@ -286,11 +286,14 @@ func (s *simulation) explainAbsence(m *sent, end int64) (complaint string) {
 	if why == nil && s.isSuperseded(m) {
 		why = superseded
 	}
+	owedTo := s.keptInQueueFor(m)
 	switch {
-	case why != nil:
+	case why != nil && owedTo == "":
 	case m.isPlaced() && s.conditions().mayReject && m.offset >= end:
 		// Dispatch waits for space.
 		return s.unlessTierFails("%v does not become visible", m)
+	case m.isPlaced() && why != nil:
+		s.fail("lost message", "%v is not in its queue, although group %s is owed it; the log begins at %d", m, owedTo, s.logBegin)
 	case m.isPlaced():
 		s.fail("lost message", "%v is not in its queue; the log begins at %d", m, s.logBegin)
 	case m.doubt != nil:

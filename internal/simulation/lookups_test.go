@@ -80,7 +80,7 @@ func (s *simulation) lookUpPosition(m *sent, served bool) (complaint string) {
 	switch {
 	case found && !served && m.topic.kind != compaction && !mayBeMovedForLight:
 		return fmt.Sprintf("a query by id returns %v, which a pull does not", m)
-	case !found && served && s.isFoundByPosition(m):
+	case !found && served && (s.isFoundByPosition(m) || s.keptInQueueFor(m) != ""):
 		return s.unlessTierFails("a query by id does not find %v", m)
 	}
 	return ""

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"maps"
 	"path"
 	"slices"
 	"strings"
@@ -13,7 +14,8 @@ import (
 // Unless cleanFileForciblyEnable is true, retention takes no message from an active group in
 // silence. The model lets a log file go as before, since it does not know what else is in the file.
 // But it also notes which groups are owed each message. Such a group must get the message although
-// its file was allowed to go, unless the message has expired and the broker lists the loss.
+// its file was allowed to go, unless the message has expired and the broker lists the loss. Until
+// then, every audit must find the message at its offset.
 
 // activeHours is how long a group stays active after its last commit.
 const activeHours = 7 * 24
@@ -56,18 +58,22 @@ func (o *model) forgetUnsavedClaims() {
 }
 
 // updateOwed brings m.owedTo up to date, for a span of time during which c has held. It precedes
-// age, so m.waived is still as of the start of the span.
+// age, so m.waived is still as of the start of the span. A message is owed from the instant at which
+// it may have entered its queue, even if no reader has seen it there.
 func (o *model) updateOwed(m *sent, c conditions) {
-	isCovered := c.cfg.CleanFileForciblyEnable != "true" && m.isPlaced() && m.doubt == nil && m.topic.kind != compaction
+	isCovered := c.cfg.CleanFileForciblyEnable != "true" && m.topic.kind != compaction
 	isServed := (c.tierOn() || !o.tierUsed) && m.topic.reserve == 0 && m.expired == nil
 	for _, claim := range m.topic.claims {
 		claim.active = min(claim.active, o.wall)
 		d := m.deliveries[claim.group]
+		isDone := d != nil && (d.isAcked() || d.waived)
+		// In the first days of a run, the first commit alone keeps a group active.
+		isSaved := o.saved.covers(claim.since) || o.saved.covers(claim.first) && !o.lowestWall.reached(o.wallMax, activeHours)
 		switch {
 		case claim.queue != m.queue:
-		case !isCovered || !isServed || claim.active.reached(o.wall, activeHours) || (d != nil && d.received):
+		case !isCovered || !isServed || claim.active.reached(o.wall, activeHours) || isDone:
 			delete(m.owedTo, claim.group)
-		case !m.waived && o.saved.covers(claim.since) && (d == nil || o.saved.covers(d.changed)):
+		case !m.waived && isSaved && (d == nil || o.saved.covers(d.changed)):
 			if m.owedTo == nil {
 				m.owedTo = map[string]bool{}
 			}
@@ -89,6 +95,18 @@ func (s *simulation) isKeptFor(m *sent, group string) bool {
 	}
 	// A disk without any room may not take the list either.
 	return !m.hasExpired || !(s.wasExhausted || s.listsLossOf(group))
+}
+
+// keptInQueueFor returns a group for which m must still be at its offset, or "". A group that may
+// have popped m does not count, because its copy may be in a retry topic.
+func (s *simulation) keptInQueueFor(m *sent) (group string) {
+	for _, group := range slices.Sorted(maps.Keys(m.owedTo)) {
+		d := m.deliveries[group]
+		if isUnread := d == nil || group == pullGroup && !d.received; isUnread && s.isKeptFor(m, group) {
+			return group
+		}
+	}
+	return ""
 }
 
 func (s *simulation) listsLossOf(group string) bool {
