@@ -150,7 +150,7 @@ func New(o Options) (_ *Broker, err error) {
 		return nil, err
 	}
 	b.progress = &progress.Tracker{Config: b.live, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients,
-		Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Lite: b.lite, Filters: filter.NewCache()}
+		Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops, Lite: b.lite, Filters: filter.NewCache(), Leads: b.state.Leads}
 	b.monitor = b.newMonitor()
 	b.connectRetention()
 	b.unwatch = b.live.Watch(b.configure)

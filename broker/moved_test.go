@@ -391,8 +391,11 @@ func TestConsumerThatNeverMovesItsOffset(t *testing.T) {
 				}
 
 				if pullsMax == 1000 {
-					// What it has read long ago is not owed after it has stopped either.
+					// What it has read long ago is not owed after it has stopped, or after a
+					// restart.
 					member.Close()
+					b.Restart(disk)
+					b.Admin = b.Connect()
 					for range 500 {
 						b.Admin.MustSend(SendHeader("Other", 0, ""), make([]byte, 50_000))
 						time.Sleep(5 * time.Millisecond)

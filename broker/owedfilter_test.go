@@ -32,7 +32,8 @@ func TestMessageThatAFilterSkipsIsNotOwed(t *testing.T) {
 				`"subscriptionDataSet":[{"topic":"Filler",`+subscription+`}]}]}`))
 			master.Parts().Progress.SaveFilters()
 			testutil.Eventually(t, "the slave's copy of the filter", func() bool {
-				return slave.Parts().Offsets.Filter("g", "Filler") != ""
+				filter, _ := slave.Parts().Offsets.Interest("g", "Filler")
+				return filter != ""
 			})
 			master.Admin.FillLog(master)
 			testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })

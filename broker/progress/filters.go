@@ -50,7 +50,7 @@ func filterText(online *clients.ConsumerGroup, s *filter.Subscription) string {
 
 // filterOf returns the filter of a group for a topic, or nil if the group may want every message.
 func (t *Tracker) filterOf(group, topic string) *filter.Matcher {
-	text := t.Offsets.Filter(group, topic)
+	text, _ := t.Offsets.Interest(group, topic)
 	if online := t.Clients.LookupGroup([]byte(group)); online != nil && online.Subscriptions()[topic] != nil {
 		text = filterText(online, online.Subscriptions()[topic])
 	}

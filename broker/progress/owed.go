@@ -90,13 +90,18 @@ func (t *Tracker) appendUnconsumed(list []store.Backlog, g *groups.Group, name s
 			}
 		}
 	default:
+		saved, ranges := t.savedRanges(g.Name(), name), readRanges{}
 		for id := range message.QueueID(min(topic.Config().ReadQueueNums, topics.QueueNumsMax)) {
 			q, from := t.firstUnconsumed(g.Name(), topic, id)
-			if recent := t.firstRecentlyRead(g.Name(), topic, q, from); recent > from+1 {
+			if read := t.readLongAgo(g.Name(), topic, q, from, saved[id]); read.To > from+1 {
 				list = append(list, onlyMessage(g.Name(), q, from))
-				from = recent
+				ranges[id] = read
+				from = read.To
 			}
 			add(q, from)
+		}
+		if !maps.Equal(saved, ranges) && t.Leads() {
+			t.saveRanges(g.Name(), name, ranges)
 		}
 	}
 	return list

@@ -39,4 +39,6 @@ type Tracker struct {
 	Pops    *pop.Service
 	Lite    *lite.Service
 	Filters *filter.Cache
+	// Leads reports whether this broker may change the tables, as a master does.
+	Leads func() bool
 }

@@ -1,12 +1,12 @@
 package progress
 
 import (
+	"encoding/json"
 	"slices"
 
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
-	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -41,38 +41,56 @@ func (t *Tracker) slowestPull(group string, topic *topics.Topic, id message.Queu
 // never commits them.
 const readShare = 8
 
-// firstRecentlyRead is for a pull consumer that keeps its offsets elsewhere, but whose client
-// commits the offset at which it began again and again. Such a group would be owed the whole topic.
-// The result is the offset before which it has read the messages long ago, or else committed.
+// readRange is for a pull consumer that keeps its offsets elsewhere, but whose client commits the
+// offset at which it began again and again. Such a group would be owed the whole topic. The range
+// has the messages of a queue that the group has read long ago, and begins at the committed offset.
+//
+// The ranges are saved with the group's offsets. Otherwise the disk would fill on a slave, and when
+// the consumer stops.
+type readRange struct {
+	From message.QueueOffset `json:"from"`
+	To   message.QueueOffset `json:"to"`
+}
+
+type readRanges map[message.QueueID]readRange
+
+func (t *Tracker) savedRanges(group, topic string) (ranges readRanges) {
+	if _, text := t.Offsets.Interest(group, topic); text != "" && json.Unmarshal([]byte(text), &ranges) != nil {
+		return nil // which only keeps more messages
+	}
+	return ranges
+}
+
+func (t *Tracker) saveRanges(group, topic string, ranges readRanges) {
+	var text []byte
+	if len(ranges) > 0 {
+		text, _ = json.Marshal(ranges) // numbers cannot fail
+	}
+	t.Offsets.SetRead(group, topic, string(text))
+}
+
+// readLongAgo brings the saved range of a queue up to date. The result may be empty.
 //
 // A consumer that is stuck looks the same while its client fills a buffer. But it then falls
 // behind, and one that is stuck on a quiet topic never reads much.
-func (t *Tracker) firstRecentlyRead(group string, topic *topics.Topic, q *store.Queue, committed message.QueueOffset) message.QueueOffset {
+func (t *Tracker) readLongAgo(group string, topic *topics.Topic, q *store.Queue, committed message.QueueOffset, saved readRange) readRange {
+	read := readRange{committed, committed}
 	if q == nil || q.Compacted() != nil {
-		return committed
+		return read
 	}
 	start, _ := t.Pulled.Start([]byte(group), topic.NameBytes(), q.ID())
-	pulled, _ := t.Pulled.Query([]byte(group), topic.NameBytes(), q.ID())
-	if committed > start || pulled <= committed+1 {
-		return committed
+	pulled, hasPulled := t.Pulled.Query([]byte(group), topic.NameBytes(), q.ID())
+	if readsAgain := hasPulled && pulled < saved.To; saved.From == committed && saved.To <= q.Max() && !readsAgain {
+		read = saved
 	}
-	// The result is remembered as the position of a member without a connection, so that the disk
-	// does not fill when the consumer stops. It ends if a member reads those messages again.
-	remembering := offsets.AppendMemberName(nil, group, 0)
-	remembered, _ := t.Pulled.Query(remembering, topic.NameBytes(), q.ID())
-	if remembered > pulled {
-		remembered = 0
-		t.Pulled.Commit(account.None, remembering, topic.NameBytes(), q.ID(), 0)
-	}
-	if !t.pullsItself(group) {
-		return max(remembered, committed)
+	if committed > start || pulled <= committed+1 || !t.pullsItself(group) {
+		return read
 	}
 	recent := t.Store.MessagesPerDisk(q, pulled) / readShare / message.QueueOffset(max(topic.Config().ReadQueueNums, 1))
-	if keepsUp := q.Max()-pulled <= recent; keepsUp && pulled-recent > max(remembered, committed) {
-		remembered = pulled - recent
-		t.Pulled.Commit(account.None, remembering, topic.NameBytes(), q.ID(), remembered)
+	if keepsUp := q.Max()-pulled <= recent; keepsUp {
+		read.To = max(read.To, pulled-recent)
 	}
-	return max(remembered, committed)
+	return read
 }
 
 // onlyMessage returns the backlog of a group that may be stuck on one message.

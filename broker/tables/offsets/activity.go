@@ -115,9 +115,9 @@ func (p *pair) isActive(since message.Millis) bool {
 }
 
 // activityEntry returns the entry that says when a pair was last active. Its key is that of the
-// pair's offsets, and its value is a varint, followed by the pair's filter.
-func activityEntry(group, topic string, at message.Millis, filter string) statelog.Entry {
-	value := append(binary.AppendVarint(nil, int64(at)), filter...)
+// pair's offsets, and its value is a varint, followed by the pair's interest.
+func activityEntry(group, topic string, at message.Millis, i interest) statelog.Entry {
+	value := append(binary.AppendVarint(nil, int64(at)), i.encode()...)
 	return statelog.Entry{Table: statelog.Activity, Key: topic + "@" + group, Value: value}
 }
 
@@ -129,7 +129,7 @@ func (t *Table) applyActivity(entries []statelog.Entry, _ message.PhyOffset) err
 			return statelog.Invalid(e, errMalformed)
 		}
 		t.setActivity(e.Key, message.Millis(at))
-		t.setFilter(e.Key, string(e.Value[n:]), logged)
+		t.loadInterest(e.Key, string(e.Value[n:]))
 	}
 	return nil
 }

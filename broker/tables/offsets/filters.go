@@ -6,36 +6,67 @@ import (
 	"peregrine/broker/filter"
 )
 
-// Each pair remembers the last filter of its group, whose meaning is up to package progress. The
-// filter is logged and saved with the time of activity.
+// interest is what a pair remembers about the messages that its group does not want. Its meaning is
+// up to package progress. It is logged and saved with the time of activity.
+type interest struct {
+	filter string
+	read   string // ends with a reset
+}
 
-// filterBytesMax bounds a saved filter. A longer filter is saved as none, which only keeps more
-// messages.
-const filterBytesMax = 4 << 10
+// An interest that is longer than these is saved as none, which only keeps more messages.
+const (
+	filterBytesMax = 4 << 10
+	readBytesMax   = 64 << 10
+)
 
-// Filter returns the text of SetFilter, or "".
-func (t *Table) Filter(group, topic string) string {
+// encode returns the filter, and behind a zero byte the rest, if there is any.
+func (i interest) encode() string { return strings.TrimSuffix(i.filter+"\x00"+i.read, "\x00") }
+
+func decodeInterest(text string) interest {
+	filter, read, _ := strings.Cut(text, "\x00")
+	return interest{filter, read}
+}
+
+func (i interest) bytes() int64 { return int64(len(i.filter) + len(i.read)) }
+
+// Interest returns the texts of SetFilter and SetRead. Each may be "".
+func (t *Table) Interest(group, topic string) (filter, read string) {
 	p := t.find([]byte(group), []byte(topic))
 	if p == nil {
-		return ""
+		return "", ""
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.filter
+	return p.interest.filter, p.interest.read
 }
 
 // SetFilter saves the filter of a group that has offsets in a topic.
 func (t *Table) SetFilter(group, topic, text string) {
-	if len(text) > filterBytesMax {
+	if len(text) > filterBytesMax || strings.Contains(text, "\x00") {
 		text = ""
 	}
-	if t.Filter(group, topic) != text {
-		t.setFilter(topic+"@"+group, text, withinLimit)
+	if saved, _ := t.Interest(group, topic); saved != text {
+		t.changeInterest(topic+"@"+group, withinLimit, func(i *interest) { i.filter = text })
 	}
 }
 
-// setFilter does nothing if the pair, which key names as topic@group, has been removed.
-func (t *Table) setFilter(key, text string, mode addMode) {
+// SetRead saves what a group has read of a topic without committing it.
+func (t *Table) SetRead(group, topic, text string) {
+	if len(text) > readBytesMax {
+		text = ""
+	}
+	if _, saved := t.Interest(group, topic); saved != text {
+		t.changeInterest(topic+"@"+group, withinLimit, func(i *interest) { i.read = text })
+	}
+}
+
+// loadInterest takes the result of interest.encode from the log or from the file.
+func (t *Table) loadInterest(key, text string) {
+	t.changeInterest(key, logged, func(i *interest) { *i = decodeInterest(text) })
+}
+
+// changeInterest does nothing if the pair, which key names as topic@group, has been removed.
+func (t *Table) changeInterest(key string, mode addMode, change func(*interest)) {
 	topic, group, _ := strings.Cut(key, "@")
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -45,14 +76,16 @@ func (t *Table) setFilter(key, text string, mode addMode) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if mode == withinLimit && !memory.Fits(p.owner, int64(len(text))) {
-		text = ""
+	next := p.interest
+	change(&next)
+	if added := next.bytes() - p.interest.bytes(); mode == withinLimit && added > 0 && !memory.Fits(p.owner, added) {
+		next = interest{}
 	}
-	if text == p.filter {
+	if next == p.interest {
 		return
 	}
-	added := int64(len(text) - len(p.filter))
-	p.filter = text
+	added := next.bytes() - p.interest.bytes()
+	p.interest = next
 	p.bytes += added
 	memory.Add(p.owner, added)
 	t.file.Touch()
@@ -61,17 +94,17 @@ func (t *Table) setFilter(key, text string, mode addMode) {
 	}
 }
 
-// filtersByKey returns the filters by topic@group.
-func (t *Table) filtersByKey() map[string]string {
-	filters := map[string]string{}
+// interestsByKey returns the encoded interests by topic@group.
+func (t *Table) interestsByKey() map[string]string {
+	interests := map[string]string{}
 	t.scan(func(p Pair) {
 		p.offsets.mu.Lock()
 		defer p.offsets.mu.Unlock()
-		if p.offsets.filter != "" {
-			filters[p.Topic+"@"+p.Group] = p.offsets.filter
+		if p.offsets.interest != (interest{}) {
+			interests[p.Topic+"@"+p.Group] = p.offsets.interest.encode()
 		}
 	})
-	return filters
+	return interests
 }
 
 // pulledFilter is the filter that the pulls of a pair have had. A pull consumer that assigns its

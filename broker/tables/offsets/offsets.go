@@ -111,8 +111,8 @@ func Open(o Options) (*Table, error) {
 			t.setActivity(key, at)
 		}
 	}
-	for key, filter := range loaded.filters {
-		t.setFilter(key, filter, logged)
+	for key, text := range loaded.filters {
+		t.loadInterest(key, text)
 	}
 	for key, queues := range loaded.resets {
 		topic, group, _ := strings.Cut(key, "@")

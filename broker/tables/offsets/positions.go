@@ -53,7 +53,7 @@ type pair struct {
 	// See activity.go. These are guarded by mu. activeAt is 0 until it is known.
 	isUsed, lacksActivityEntry bool
 	activeAt                   message.Millis
-	filter                     string       // see filters.go; changing it requires both locks
+	interest                   interest     // see filters.go; changing it requires both locks
 	pulled                     pulledFilter // not in a Table; guarded by mu
 
 	ofTopic   linked.Element[*pair] // in Positions.topics; guarded by Positions.mu

@@ -270,7 +270,7 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 	first := len(entries)
 	entries = appendEntries(entries, p.owner, p.group, p.topic, values)
 	if p.lacksActivityEntry {
-		entries = append(entries, activityEntry(p.group, p.topic, p.activeAt, p.filter))
+		entries = append(entries, activityEntry(p.group, p.topic, p.activeAt, p.interest))
 		p.lacksActivityEntry = false
 	}
 	for i := first; i < len(entries); i++ {

@@ -92,7 +92,8 @@ func (t *Table) plan(by account.ID, group string, byTopic map[string][]queueValu
 			return nil, Rejection(by, errFull)
 		}
 		entries = appendEntries(entries, owner, group, topic, byTopic[topic])
-		entries = append(entries, activityEntry(group, topic, t.now(), t.Filter(group, topic)))
+		filter, _ := t.Interest(group, topic)
+		entries = append(entries, activityEntry(group, topic, t.now(), interest{filter: filter}))
 	}
 	return entries, nil
 }

@@ -25,7 +25,7 @@ type content struct {
 	resets   map[string]map[message.QueueID]message.QueueOffset
 	owners   map[string][]string         // see keysByOwner
 	activity map[message.Millis][]string // see keysByActivity
-	filters  map[string]string           // see filtersByKey
+	filters  map[string]string           // see interestsByKey
 	rest     statefile.Extra
 
 	lightParts int32 // only in a response
@@ -44,7 +44,7 @@ type layout struct {
 	Owners map[string][]string `json:"peregrineOwners,omitempty"`
 	// Activity is a third; see keysByActivity.
 	Activity map[message.Millis][]string `json:"peregrineActivity,omitempty"`
-	// Filters is a fourth; see filtersByKey.
+	// Filters is a fourth; see interestsByKey.
 	Filters map[string]string `json:"peregrineFilters,omitempty"`
 }
 
@@ -131,7 +131,7 @@ func (t *Table) encode() []byte {
 	l.Resets = t.pendingResets()
 	l.Owners = t.keysByOwner()
 	l.Activity = t.keysByActivity()
-	l.Filters = t.filtersByKey()
+	l.Filters = t.interestsByKey()
 	if t.light {
 		rest = splitLight(l, rest)
 	}
