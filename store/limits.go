@@ -18,6 +18,10 @@ const (
 	moveStepBytes     = 16 << 20
 	unitsPerRead      = 512
 	prefetchedEntries = 256
+	// A query by key reads up to movedQueryBytesMax of moved messages. Each read counts as
+	// movedReadCostBytes more, so that very small messages take no more time than large messages.
+	movedQueryBytesMax = 64 << 20
+	movedReadCostBytes = 1 << 10
 	// unreadableMax is for how long the reads of an owed record must fail before it is given up.
 	unreadableMax = time.Minute
 	// smallMovedFileBytes is the size below which moved files are joined.

@@ -3,7 +3,6 @@ package store
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"maps"
 	"math"
@@ -121,67 +120,6 @@ func (s *Store) tombstonesKnown() message.PhyOffset {
 		return 0
 	}
 	return Unlimited
-}
-
-// Query looks up a key in the index and then in the tier. The result is nil if queries are
-// disabled.
-func (s *Store) Query(q IndexQuery) (*IndexResult, error) {
-	if s.index == nil {
-		return nil, nil
-	}
-	found, err := s.index.QueryExcept(q, s.isHidden)
-	tier := s.tier.Load()
-	if tier == nil || found == nil {
-		return found, err
-	}
-	hasUniqueMatch := found.Records > 0 && q.Kind == IndexUnique
-	if found.Truncated || found.Records >= q.Max || hasUniqueMatch {
-		return found, err
-	}
-	before := s.MinPhy()
-	if q.Before > 0 {
-		before = min(before, q.Before)
-	}
-	var v message.View
-	if message.ParseView(found.Body, &v) == nil {
-		// Retention may have deleted the file of the oldest match since the index found it. The
-		// tier must not return that record a second time.
-		before = min(before, v.PhyOffset)
-	}
-	older, err := (*tier).Query(q, before)
-	if err != nil && (found.Records == 0 || Pending(err) != nil) {
-		return nil, err
-	} else if err != nil {
-		found.Truncated = true
-		return found, nil
-	}
-	// Filter the tier's result again. The tier caches results for some seconds, and a record may
-	// have expired or lost its topic since.
-	body, n := s.withoutHidden(older.Body)
-	for ; n > 0 && (found.Records+n > q.Max || len(found.Body)+len(body) > q.BytesMax); n-- {
-		found.Truncated = found.Records+n <= q.Max
-		body = body[binary.BigEndian.Uint32(body):]
-	}
-	found.Body = append(body, found.Body...)
-	found.Records += n
-	found.Truncated = found.Truncated || older.Truncated
-	return found, nil
-}
-
-// isHidden reports whether a record is no longer served, although it may still be stored.
-func (s *Store) isHidden(v *message.View) bool {
-	return s.queues.Expired(v) || s.TopicDeletedAfter(string(v.Topic), v.PhyOffset)
-}
-
-// withoutHidden returns a copy of those records that are still served, and their number.
-func (s *Store) withoutHidden(records []byte) (kept []byte, n int) {
-	for v := new(message.View); message.ParseView(records, v) == nil; records = records[v.Size:] {
-		if !s.isHidden(v) {
-			kept = append(kept, records[:v.Size]...)
-			n++
-		}
-	}
-	return kept, n
 }
 
 // reserveTimes are the values of the topic attribute reserve.time.

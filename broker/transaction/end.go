@@ -97,7 +97,7 @@ func (s *Service) wasCommitted(m *half) bool {
 // not indexed yet. The errors are those of Store.Query.
 func (s *Service) FindHalf(topic, group, id string) (newest Open, ok bool, _ error) {
 	found, err := s.o.Store.Query(store.IndexQuery{Topic: message.HalfTopic, Key: id, Kind: store.IndexUnique, End: math.MaxInt64,
-		Max: sameKeyMax, BytesMax: findBytesMax})
+		Max: sameKeyMax, BytesMax: findBytesMax, SearchesMoved: true})
 	if err != nil || found == nil {
 		return newest, false, err
 	}

@@ -39,6 +39,8 @@ type Query struct {
 	// Before, unless it is 0, asks for a page: the newest records before this log offset, without a
 	// gap. The offset of the oldest record is then the Before of the next page.
 	Before message.PhyOffset
+	// SearchesMoved is for store.Store.Query. That search is too slow to be made for each message.
+	SearchesMoved bool
 }
 
 // Result is the outcome of a Query.

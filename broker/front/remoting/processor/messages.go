@@ -34,7 +34,8 @@ func (s *service) queryMessage(r *Request, h wire.QueryMessageRequestHeader) wir
 		}
 	}
 	q := store.IndexQuery{Topic: h.Topic, Key: h.Key, Begin: message.Millis(h.BeginTimestamp), End: message.Millis(h.EndTimestamp),
-		Max: min(int(h.MaxNum), s.Config.Get().MaxMsgsNumBatch), BytesMax: queryBytesMax, Before: message.PhyOffset(max(h.Before, 0))}
+		Max: min(int(h.MaxNum), s.Config.Get().MaxMsgsNumBatch), BytesMax: queryBytesMax, Before: message.PhyOffset(max(h.Before, 0)),
+		SearchesMoved: true}
 	if q.Before > 0 {
 		q.Max = min(int(h.MaxNum), wire.QueryPageMax)
 	}
