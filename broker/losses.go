@@ -11,6 +11,7 @@ import (
 	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/store"
+	"peregrine/wire"
 )
 
 // GroupSeries is one value of a metric by group.
@@ -73,7 +74,10 @@ func (l *losses) trimmed(_ message.PhyOffset, trims []store.Trim) {
 	groupsOf := map[string][]string{}
 	pairs, _ := l.offsets.Pairs(math.MaxInt)
 	for _, p := range pairs {
-		groupsOf[p.Topic] = append(groupsOf[p.Topic], p.Group)
+		// The offset of the transaction checks lags behind messages that have ended.
+		if wire.IsConsumerGroup(p.Group) {
+			groupsOf[p.Topic] = append(groupsOf[p.Topic], p.Group)
+		}
 	}
 	lost := map[string]uint64{}
 	for _, t := range trims {

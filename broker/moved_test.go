@@ -274,6 +274,52 @@ func TestFewOwedMessagesNeverFillASmallDisk(t *testing.T) {
 	})
 }
 
+// A start reads all half messages from the oldest open transaction on, so retention keeps them.
+func TestOpenTransactionDoesNotKeepTheTransactionsBehindIt(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		disk.SetCapacity(16<<20, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false"))
+		producer := Transactional{Client: b.Admin}
+		producer.Begin("Tx", 0, "open", "")
+		rollBack := func() (isAccepted bool) {
+			h := SendHeader("Tx", 0, "TRAN_MSG\x01true\x02PGROUP\x01other\x02")
+			h.SysFlag = message.SysFlagTransactionPrepared
+			if b.Admin.Send(h, make([]byte, 30_000)).Code != 0 {
+				return false
+			}
+			b.Settle()
+			half := b.Admin.At(message.HalfTopic, 0, int64(b.Store.Queue(message.HalfTopic, 0).Max()-1))
+			producer.End(&wire.EndTransactionRequestHeader{ProducerGroup: "other", TranStateTableOffset: int64(half.QueueOffset),
+				CommitLogOffset: int64(half.PhyOffset)}, message.SysFlagTransactionRollback)
+			return true
+		}
+		rollBackSteadily := func() {
+			for range 700 {
+				testutil.Equal(t, "whether the send is accepted", rollBack(), true)
+				time.Sleep(time.Second)
+			}
+		}
+		rollBackSteadily()
+
+		// A burst can fill the disk between two rounds of checks. The next rounds free it.
+		for range 700 {
+			rollBack()
+		}
+		time.Sleep(2 * time.Minute)
+		rollBackSteadily()
+
+		returned := Transactional{Client: b.Connect()}
+		returned.Join()
+		time.Sleep(time.Minute)
+		returned.RespondToChecks(1, func(string) int32 { return message.SysFlagTransactionCommit })
+		testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
+		testutil.Equal(t, "the committed message", b.Admin.Drain("Tx", 0, 0, 1)[0], "open")
+		testutil.Equal(t, "losses", len(b.Store.Losses().List()), 0)
+	})
+}
+
 // Retention can free the files behind the oldest file only if it has room to move that whole file.
 func TestDiskWithLargeFilesDrainsBehindAFileThatIsWhollyOwed(t *testing.T) {
 	t.Parallel()

@@ -157,7 +157,7 @@ func (s *Store) MessagesPerDisk(q *Queue, before message.QueueOffset) message.Qu
 	from := max(before-verdictSamples*sampleUnits, q.Min())
 	c := claim{queue: q}
 	bytes := c.sampleBytes(from, before, verdictSamples, func(message.QueueOffset, Unit) bool { return true })
-	disk := diskBytes(s.fsys, s.LogDir())
+	disk := s.DiskBytes()
 	if bytes <= 0 || disk <= 0 {
 		return math.MaxInt64
 	}

@@ -24,6 +24,9 @@ func diskLimits(c *config.Config) (reject, force base.DiskLimit) {
 // writable one with the most room.
 func (s *Store) LogDir() string { return s.set.EmptiestLogDir(s.fsys) }
 
+// DiskBytes returns the size of the partition of LogDir, or 0 if it is unknown.
+func (s *Store) DiskBytes() int64 { return diskBytes(s.fsys, s.LogDir()) }
+
 // LogDirUsage returns the used percentage of the partition of each directory of the log, as far as
 // it is known. It returns nil if there is only one.
 func (s *Store) LogDirUsage() map[string]int {
@@ -206,7 +209,7 @@ func (s *Store) SetShortOfSpace(short bool) { s.shortOfSpace.Store(short) }
 // warnAboutDisk logs at start-up what the state of the disk will soon lead to.
 func (s *Store) warnAboutDisk() {
 	disk, err := s.measureDisk(0)
-	total := diskBytes(s.fsys, s.LogDir())
+	total := s.DiskBytes()
 	if err != nil || total <= 0 {
 		return
 	}

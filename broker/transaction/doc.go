@@ -33,8 +33,8 @@
 // The progress stays at its half message, and the round goes on behind it. Later half messages that
 // are copied or discarded meanwhile get an op message, so that neither a restart nor Apache checks
 // them again. A start reads all half messages from the progress on. To bound that work, a waiting
-// half message is copied forward once the log has grown by 256 MiB, and by 16 times the size of all
-// waiting half messages.
+// half message is copied forward once the log has grown by 256 MiB or an eighth of a small disk,
+// and by 16 times the size of all waiting half messages.
 //
 // After its last usual check, a transaction is discarded: it is copied to
 // TRANS_CHECK_MAX_TIME_TOPIC, and holds neither the progress nor the log any more. Unless

@@ -63,6 +63,9 @@ const (
 	// A waiting half message is copied forward when the log has grown past it by carryDistanceMin
 	// bytes, and by carryShare times the size of all waiting ones.
 	carryShare = 16
+	// Retention keeps all half messages behind a waiting half message, so on a small disk the
+	// distance is only this part of the disk.
+	carryDiskShare = 8
 
 	// unaskedWarnInterval is the least time between warnings that no producer can be asked.
 	unaskedWarnInterval message.Millis = 300_000

@@ -80,7 +80,11 @@ func (r *round) endRound(progress, reached message.QueueOffset) {
 	if c.continued {
 		return
 	}
-	c.carryAfter = max(r.carryAfterMin, carryShare*c.waitingBytes)
+	c.carryAfter = r.carryAfterMin
+	if disk := r.o.Store.DiskBytes(); disk > 0 {
+		c.carryAfter = min(c.carryAfter, disk/carryDiskShare)
+	}
+	c.carryAfter = max(c.carryAfter, carryShare*c.waitingBytes)
 
 	if now := r.o.Now(); c.unasked > 0 && (now-r.warned >= unaskedWarnInterval || now < r.warned) {
 		r.warned = now
