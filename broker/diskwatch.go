@@ -48,7 +48,7 @@ func (d *diskWatch) fault(now time.Time) error {
 // disk that has only crossed diskSpaceWarningLevelRatio still has room for the last writes.
 func (d *diskWatch) preventsClose(fault error) bool {
 	if full, ok := errors.AsType[*store.DiskFullError](fault); ok {
-		return full.Cause != nil || full.UsedPct >= 100 || d.b.store.CommitLog().HasFailedWrites()
+		return full.Cause != nil || full.Free < closeBytesMin || d.b.store.CommitLog().HasFailedWrites()
 	}
 	return fault != nil
 }

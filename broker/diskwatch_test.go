@@ -27,12 +27,13 @@ func TestReplicaThatStartsOnAFullDiskNeverLooksHealthy(t *testing.T) {
 func TestFormerMasterWaitsOnlyForADiskWithoutRoom(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct {
-		percent  int64
+		percent  float64
 		queueErr error
 		reopens  bool
 	}{
-		"over the threshold": {97, nil, true},
-		"no room":            {100, nil, false},
+		"over the threshold":                       {97, nil, true},
+		"so little room that it rounds to none":    {99.9, nil, true},
+		"no room":                                  {100, nil, false},
 		"the threshold hides failing queue writes": {97, syscall.ENOSPC, false},
 		"only the queue writes fail":               {50, syscall.EIO, false},
 	} {
@@ -44,7 +45,7 @@ func TestFormerMasterWaitsOnlyForADiskWithoutRoom(t *testing.T) {
 				fillDisk(disk, 97)
 				testutil.Eventually(t, "the report", func() bool { return former.Controller.Condition.Load().DiskFault })
 				former.Store.SetDispatchError(c.queueErr)
-				fillDisk(disk, c.percent)
+				disk.SetCapacity(10<<30, int64(c.percent/100*(10<<30)))
 				time.Sleep(2 * time.Second) // until the store has measured the disk again
 
 				former.Yield()

@@ -40,6 +40,9 @@ const (
 	asyncSyncFactor = 3
 )
 
+// closeBytesMin is the free space that closing the store needs for its last writes.
+const closeBytesMin = 1 << 20
+
 // ownSyncsMin is after how many syncs of the log their mean replaces the time that the start has
 // measured. The first syncs are slower than the rest, because the store is still creating files.
 const ownSyncsMin = 100

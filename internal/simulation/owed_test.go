@@ -58,8 +58,8 @@ func (o *model) forgetUnsavedClaims() {
 }
 
 // updateOwed brings m.owedTo up to date, for a span of time during which c has held. It precedes
-// age, so m.waived is still as of the start of the span. A message is owed from the instant at which
-// it may have entered its queue, even if no reader has seen it there.
+// age, so m.waived is still as of the start of the span. A message is owed from the instant at
+// which it may have entered its queue, even if no reader has seen it there.
 func (o *model) updateOwed(m *sent, c conditions) {
 	isCovered := c.cfg.CleanFileForciblyEnable != "true" && m.topic.kind != compaction
 	isServed := (c.tierOn() || !o.tierUsed) && m.topic.reserve == 0 && m.expired == nil
