@@ -15,8 +15,8 @@ func (b *Broker) connectRetention() {
 		// Moved messages go one file at a time, and not in the order of the log. If a crash undid
 		// the progress of the transaction checks, a half message could be left without the op
 		// message that has ended it. A slave has its offsets from the log anyway.
-		if b.store.Retention().MovedBytes > 0 {
-			_ = b.state.FlushLocal(statelog.Offsets)
+		if b.store.Retention().MovedBytes > 0 && b.state.Leads() && b.state.FlushLocal(statelog.Offsets) != nil {
+			return 0
 		}
 		return store.Unlimited
 	})
@@ -34,8 +34,6 @@ func (b *Broker) connectRetention() {
 // that a group does not want. The offset of a group can stand before such messages, as it does if
 // its filter has skipped them.
 func (b *Broker) hasLostOnlyUnwanted(group, topic string) bool {
-	t := b.topics.Find(topic)
-	keepsOwed := t != nil && t.Config().Attributes["reserve.time"] == "" && !b.store.HasGivenUpUnread() &&
-		!b.live.Get().DeletesOwedMessages()
+	keepsOwed := b.store.ReserveTime(topic, 0) == 0 && !b.store.HasGivenUpUnread() && !b.live.Get().DeletesOwedMessages()
 	return keepsOwed && b.progress.IsActive(group, topic)
 }
