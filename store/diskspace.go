@@ -107,7 +107,7 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 			enough := sysio.Usage{Total: u.Total, Used: u.Used - lacking, Usable: u.Usable + lacking}
 			worst.short.ResumePct = enough.UsedPercent()
 		}
-		past := reject.Past(u, s.set.SegmentBytes)
+		past := reject.Past(u, s.set.SegmentBytes, s.log.IsReplica())
 		worst.past = base.RoomPast{Retries: min(worst.past.Retries, past.Retries), Deliveries: min(worst.past.Deliveries, past.Deliveries)}
 		if pct := u.UsedPercent(); pct > worst.pct {
 			worst.path = dir

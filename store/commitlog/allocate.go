@@ -252,7 +252,7 @@ func (a *allocator) createIn(dir string, start message.PhyOffset) (*mappedFile, 
 // roomPast returns the room behind the limit for sends that the record which waits at end may use.
 func (a *allocator) roomPast(limit base.DiskLimit, dir string, end message.PhyOffset) int64 {
 	u, _ := a.l.fsys.DiskUsage(dir) // unknown usage passes, as in DiskLimit.Check
-	room := limit.Past(u, a.l.set.SegmentBytes)
+	room := limit.Past(u, a.l.set.SegmentBytes, a.l.IsReplica())
 	if int64(end) < a.draining.Load() {
 		return room.Deliveries
 	}

@@ -44,7 +44,10 @@ type RoomPast struct {
 // Past divides the space behind d, which is the limit for sends. The end of that space is left to
 // retention, which may have to move all messages of a log file before it can delete the file. The
 // queues, the state files and an administrator's changes need some of it too.
-func (d DiskLimit) Past(u sysio.Usage, logFileBytes int64) RoomPast {
+//
+// A slave may use half of that end to copy its master. Its disk is never exactly as full as the
+// master's, and the deliveries that it cannot copy stay invisible to the consumers.
+func (d DiskLimit) Past(u sysio.Usage, logFileBytes int64, isSlave bool) RoomPast {
 	room := d.Room(u)
 	if room == unlimited {
 		return RoomPast{unlimited, unlimited}
@@ -52,7 +55,11 @@ func (d DiskLimit) Past(u sysio.Usage, logFileBytes int64) RoomPast {
 	behind := u.Usable - room
 	forRetention := max(behind/5, min(logFileBytes+MoveMarginBytes, behind/10*7))
 	forDeliveries := min(logFileBytes, (behind-forRetention)/2)
-	return RoomPast{Retries: u.Usable - forRetention - forDeliveries, Deliveries: u.Usable - forRetention}
+	past := RoomPast{Retries: u.Usable - forRetention - forDeliveries, Deliveries: u.Usable - forRetention}
+	if isSlave {
+		past.Deliveries += forRetention / 2
+	}
+	return past
 }
 
 // MoveMarginBytes is the free space that a move of owed messages leaves for the queues and the

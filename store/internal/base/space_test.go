@@ -20,7 +20,11 @@ func TestSpaceBehindTheLimitForSends(t *testing.T) {
 		"a disk above the floor": {1000 * gib, gib, 2*gib + mib, gib + mib},
 	} {
 		empty := sysio.Usage{Total: c.diskBytes, Usable: c.diskBytes}
-		got := DiskLimit{Percent: 90, FloorBytes: 4 * gib}.Past(empty, c.fileBytes)
+		limit := DiskLimit{Percent: 90, FloorBytes: 4 * gib}
+		if got, want := limit.Past(empty, c.fileBytes, true).Deliveries, c.diskBytes-c.afterDeliveries/2; got != want {
+			t.Errorf("%s: the room of a slave is %d, want %d", name, got, want)
+		}
+		got := limit.Past(empty, c.fileBytes, false)
 		if want := (RoomPast{c.diskBytes - c.afterRetries, c.diskBytes - c.afterDeliveries}); got != want {
 			t.Errorf("%s: the room is %+v, want %+v", name, got, want)
 		}
