@@ -112,7 +112,7 @@ func (l *CommitLog) Append(batch []Message) message.PhyOffset {
 		if run[0].Err != nil {
 			continue
 		}
-		if l.replica {
+		if l.replica.Load() {
 			failRun(run, base.ErrRole)
 			continue
 		}

@@ -44,7 +44,7 @@ type CommitLog struct {
 	scratch        []byte            // Pwrite: encoded but unwritten records
 	pendingAt      message.PhyOffset // Pwrite: log offset of scratch
 	failedWriteEnd message.PhyOffset // Pwrite: end of a failed write not yet zeroed, or 0
-	replica        bool              // see SetReplica
+	replica        atomic.Bool       // see SetReplica
 	rawView        message.View      // owned by the caller of AppendRaw
 	rawSyncEnd     message.PhyOffset // likewise
 

@@ -45,15 +45,11 @@ func (l *CommitLog) ResumeConfirmed(upTo message.PhyOffset) { l.confirmLimit.Sto
 func (l *CommitLog) SetReplica(replica bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.replica = replica
+	l.replica.Store(replica)
 }
 
-// IsReplica returns the last argument of SetReplica.
-func (l *CommitLog) IsReplica() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.replica
-}
+// IsReplica returns the last argument of SetReplica. It does not wait for an append that hangs.
+func (l *CommitLog) IsReplica() bool { return l.replica.Load() }
 
 // Appending reports whether the append lock is held. If that stays so while Wrote stands still, an
 // append is waiting for the disk.
@@ -164,7 +160,7 @@ func (l *CommitLog) appendSpan(p []byte, s rawSpan) error {
 	defer l.mu.Unlock()
 	l.appending.Begin()
 	defer l.appending.End()
-	if !l.replica {
+	if !l.replica.Load() {
 		return base.ErrRole
 	}
 	records := int64(len(p))
