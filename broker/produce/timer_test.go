@@ -19,7 +19,7 @@ import (
 
 // These are the properties of messages that were sent at 1002 and delivered at 3002.
 const (
-	servedDelay = "TIMER_DELAY_SEC=2;TIMER_ENQUEUE_MS=1003;TIMER_OUT_MS=3001;REAL_TOPIC=T;"
+	servedDelay = "TIMER_DELAY_SEC=+2;TIMER_ENQUEUE_MS=1003;TIMER_OUT_MS=3001;REAL_TOPIC=T;"
 	servedTime  = "TIMER_DELIVER_MS=3002;TIMER_ENQUEUE_MS=1003;TIMER_OUT_MS=3001;REAL_TOPIC=T;"
 )
 
@@ -77,6 +77,7 @@ func TestTimerRules(t *testing.T) {
 			// A consumer passes a message on, or sends it again with a new time.
 			servedDelay:                                                   0,
 			servedDelay + "TIMER_DELAY_SEC=3;":                            3000,
+			servedDelay + "TIMER_DELAY_SEC=2;":                            2000,
 			servedDelay + "TIMER_DELAY_SEC=1;":                            1000,
 			servedDelay + "TIMER_DELAY_MS=7;":                             7,
 			servedDelay + fmt.Sprintf("TIMER_DELIVER_MS=%d;", start+1234): 1234,

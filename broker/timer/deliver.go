@@ -167,6 +167,7 @@ func (s *Service) deliver(k key, v *message.View) error {
 	s.buf.properties.Parse(v.Properties)
 	s.buf.text = s.buf.properties.SetNumber(nameEnqueue, int64(v.StoreTimestamp), s.buf.text[:0])
 	s.buf.text = s.buf.properties.SetNumber(nameDequeue, int64(s.opts.Now()), s.buf.text)
+	s.buf.text = markServed(&s.buf.properties, s.buf.text)
 	s.buf.text = setProperties(&record, &s.buf.properties, s.buf.text)
 	if len(record.Properties) > message.PropertiesBytesMax {
 		// A timer that Apache RocketMQ has accepted may have no room for the two properties.

@@ -1,6 +1,7 @@
 package timer
 
 import (
+	"bytes"
 	"encoding/base64"
 	"math"
 	"strconv"
@@ -15,10 +16,12 @@ var (
 	nameOut       = []byte(message.PropertyTimerOutMs)
 	nameEnqueue   = []byte(message.PropertyTimerEnqueueMs)
 	nameDequeue   = []byte(message.PropertyTimerDequeueMs)
+	delayNames    = [...][]byte{[]byte(message.PropertyTimerDelaySec), []byte(message.PropertyTimerDelayMs)}
 	nameRollTimes = []byte(message.PropertyTimerRollTimes)
 )
 
-// GrowthBytes is the most that delivery adds to the properties of a timer record.
+// GrowthBytes is the most that delivery adds to the properties of a timer record. Its numbers are
+// shorter than 20 digits, which leaves room for servedMark.
 const GrowthBytes = len(message.PropertyTimerEnqueueMs+message.PropertyTimerDequeueMs+message.PropertyTimerRollTimes) + 3*(20+2)
 
 // TIMER_OUT_MS is the start of the slot at whose end a timer is due. Apache RocketMQ has slots of
@@ -49,10 +52,6 @@ func dueOf(slot message.Millis) message.Millis {
 	}
 	return slot + 1
 }
-
-// appendTimeMax is how long a send may have taken from Requested to its append, for isServed to
-// recognize its delay. After a longer stall, a message that is passed on is delayed once more.
-const appendTimeMax = 100
 
 // timeMax is the largest time or delay that is taken from a property. It is small enough that a
 // delay in seconds can be converted to ms and added to the present without an overflow.
@@ -115,14 +114,28 @@ func isServed(value []byte, unit message.Millis, slotText, storedText []byte) bo
 	if unit == 0 {
 		return n <= dueOf(slot)
 	}
-	// Apache RocketMQ rounds both times, and moves TIMER_ENQUEUE_MS when it rolls a timer. So its
-	// properties do not show which delay was served.
-	if storedText == nil || slot%apacheSlotMin == 0 {
-		return true
+	// Apache RocketMQ does not mark the delays that it has served.
+	return storedText == nil || slot%apacheSlotMin == 0 || bytes.HasPrefix(value, servedMark)
+}
+
+// servedMark begins a delay in a delivered message. The number stays the same for every client's
+// parser, but no client writes a delay this way. Without the mark, a consumer that asks for the
+// same delay again would look like a consumer that only passes the message on.
+var servedMark = []byte("+")
+
+// markServed marks the delays in p. Their new values are appended to dst, which is returned.
+//
+// hot: 0 allocs when dst has capacity.
+func markServed(p *message.PropertyMap, dst []byte) []byte {
+	for _, name := range delayNames {
+		// A delay that is not positive means "now" whether or not it is served.
+		if value := p.Get(string(name)); len(value) > 0 && '0' <= value[0] && value[0] <= '9' {
+			at := len(dst)
+			dst = append(append(dst, servedMark...), value...)
+			p.Set(name, dst[at:len(dst):len(dst)])
+		}
 	}
-	stored, _ := parseTime(storedText)
-	excess := stored + n*unit - slot
-	return 0 <= excess && excess <= appendTimeMax
+	return dst
 }
 
 // Divert readdresses r to the timer topic and returns the time for its Handle. p holds r's

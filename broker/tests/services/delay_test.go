@@ -55,7 +55,7 @@ func TestForwardedMessagesInABatchAreDeliveredAtOnce(t *testing.T) {
 	batch := message.AppendBatchElement(nil, 0, []byte("committed"), []byte("TRAN_MSG\x01true\x02PGROUP\x01P\x02"))
 	batch = message.AppendBatchElement(batch, 0, []byte("delayed"), []byte("DELAY\x0118\x02REAL_TOPIC\x01Other\x02"))
 	batch = message.AppendBatchElement(batch, 0, []byte("timer"),
-		[]byte("TIMER_DELAY_SEC\x013600\x02TIMER_ENQUEUE_MS\x011002\x02TIMER_OUT_MS\x013601001\x02"))
+		[]byte("TIMER_DELAY_SEC\x01+3600\x02TIMER_ENQUEUE_MS\x011002\x02TIMER_OUT_MS\x013601001\x02"))
 	h := SendHeader("T", 0, "")
 	h.Batch = true
 	c.MustSend(h, batch)

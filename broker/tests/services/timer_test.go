@@ -55,7 +55,7 @@ func TestTimerSend(t *testing.T) {
 			got := regexp.MustCompile(`\d{13}`).ReplaceAllString(Plain(v.Properties), "t")
 			want := "TIMER_OUT_MS=t|MSG_REGION=DefaultRegion|UNIQ_KEY=soon|CLUSTER=DefaultCluster|TIMER_ENQUEUE_MS=t|TRACE_ON=true|" +
 				"TIMER_DEQUEUE_MS=t|REAL_TOPIC=Later|REAL_QID=0|"
-			if got = strings.Replace(got, "TIMER_DELAY_MS=50|", "", 1); got != want || v.StoreTimestamp < sent+50 {
+			if got = strings.Replace(got, "TIMER_DELAY_MS=+50|", "", 1); got != want || v.StoreTimestamp < sent+50 {
 				t.Errorf("delivered after %d ms with\n%s, want\n%s", v.StoreTimestamp-sent, Plain(v.Properties), want)
 			}
 			var recalled wire.RecallMessageResponseHeader

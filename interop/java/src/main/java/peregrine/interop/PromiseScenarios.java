@@ -53,6 +53,7 @@ final class PromiseScenarios {
         Message received = session.arrived.get(0);
         received.setTags("0");
         producer.send(received);
+        send(producer, received, 2000, "TIMER_DELAY_SEC", 2);
         send(producer, received, 3000, "TIMER_DELIVER_MS", System.currentTimeMillis() + 3000);
         send(producer, received, 4000, "TIMER_DELAY_SEC", 4);
         Message vendor = new Message(topic, new byte[1]);
@@ -62,7 +63,7 @@ final class PromiseScenarios {
         } catch (MQBrokerException e) {
             session.report.event("rejected", "remark", e.getErrorMessage());
         }
-        session.awaitDeliveries(5);
+        session.awaitDeliveries(6);
     }
 
     private static void send(DefaultMQProducer producer, Message message, int delayMs, String property, long value) throws Exception {
