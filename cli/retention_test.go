@@ -171,3 +171,22 @@ func TestToolsShowMovedMessages(t *testing.T) {
 	testutil.Must(t, os.WriteFile(path, bytes.Replace(content, []byte("owed"), []byte("OWED"), 1), 0o600))
 	expectCommand(t, "dump --verify --store "+store, exit.Failed, "a moved message is corrupt")
 }
+
+func TestOrderOfACreatedGroupIsLeftToItsSubscriptionUnlessItIsChosen(t *testing.T) {
+	s := startServer(t)
+	s.expect("group create open", exit.OK, "created")
+	s.expect("group update open --retries 3", exit.OK, "updated")
+	s.expect("group create unordered --orderly=false", exit.OK, "created")
+	s.expect("group create changed", exit.OK, "created")
+	s.expect("group update changed --orderly=false", exit.OK, "updated")
+	file := writeDefinitions(t, "groups: {applied: {}, appliedUnordered: {orderly: false}}")
+	s.expect("apply --yes -f "+file, exit.OK, "2 changes")
+	s.expect("apply -f "+file, exit.OK, "no change")
+
+	for group, want := range map[string]bool{"open": true, "applied": true, "unordered": false, "changed": false, "appliedUnordered": false} {
+		response := s.call(wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: group}, "")
+		var config wire.SubscriptionGroupConfig
+		s.check(wire.DecodeBody(response.Body, &config))
+		testutil.Equal(t, "whether the subscription decides for "+group, config.OrderByTopic, want)
+	}
+}

@@ -113,6 +113,15 @@ type SubscriptionGroupConfig struct {
 	RetryQueueNums                 int32                    `json:"retryQueueNums"`
 	SubscriptionDataSet            []SimpleSubscriptionData `json:"subscriptionDataSet,omitempty"`
 	WhichBrokerWhenConsumeSlowly   int64                    `json:"whichBrokerWhenConsumeSlowly"`
+	// OrderByTopic lets each broker set ConsumeMessageOrderly by the group's first subscription.
+	// Apache RocketMQ and its tools ignore the member.
+	OrderByTopic bool `json:"peregrineOrderByTopic,omitempty"`
+}
+
+// SetOrderly makes a choice that no subscription changes.
+func (c *SubscriptionGroupConfig) SetOrderly(isOrderly bool) {
+	c.ConsumeMessageOrderly = isOrderly
+	c.OrderByTopic = false
 }
 
 // NewSubscriptionGroupConfig returns a group with Apache RocketMQ's defaults.

@@ -17,7 +17,7 @@ import (
 )
 
 type groupDefinition struct {
-	Orderly     bool              `yaml:"orderly,omitempty"`
+	Orderly     *bool             `yaml:"orderly,omitempty"`
 	Paused      bool              `yaml:"paused,omitempty"`
 	Broadcast   *bool             `yaml:"broadcast,omitempty"`
 	Retries     *int32            `yaml:"retries,omitempty"`
@@ -37,7 +37,9 @@ func (d *groupDefinition) normalize(name string) error {
 	if config.RetryMaxTimes < 0 || config.RetryQueueNums < 0 {
 		return errors.New("retries and retryQueues must not be negative")
 	}
+	chosenOrder := d.Orderly
 	*d = defineGroup(config)
+	d.Orderly = chosenOrder
 	_, err = attributeChanges(attribute.GroupSet(), false, nil, d.Attributes)
 	return cmp.Or(checkDefinedName(name, groups.NameBytesMax), err)
 }
@@ -45,7 +47,7 @@ func (d *groupDefinition) normalize(name string) error {
 func defineGroup(c wire.SubscriptionGroupConfig) groupDefinition {
 	standard := wire.NewSubscriptionGroupConfig("")
 	return groupDefinition{
-		Orderly:     c.ConsumeMessageOrderly,
+		Orderly:     nilIfDefault(c.ConsumeMessageOrderly && !c.OrderByTopic, false),
 		Paused:      !c.ConsumeEnable,
 		Broadcast:   nilIfDefault(c.ConsumeBroadcastEnable, standard.ConsumeBroadcastEnable),
 		Retries:     nilIfDefault(c.RetryMaxTimes, standard.RetryMaxTimes),
@@ -67,7 +69,9 @@ func policyText(policy wire.GroupRetryPolicy) string {
 // appliedTo returns a broker's settings with those of d.
 func (d *groupDefinition) appliedTo(c wire.SubscriptionGroupConfig) (wire.SubscriptionGroupConfig, error) {
 	standard := wire.NewSubscriptionGroupConfig("")
-	c.ConsumeMessageOrderly = d.Orderly
+	if d.Orderly != nil || !c.OrderByTopic {
+		c.SetOrderly(*cmp.Or(d.Orderly, new(false)))
+	}
 	c.ConsumeEnable = !d.Paused
 	c.ConsumeBroadcastEnable = *cmp.Or(d.Broadcast, &standard.ConsumeBroadcastEnable)
 	c.RetryMaxTimes = *cmp.Or(d.Retries, &standard.RetryMaxTimes)
@@ -105,13 +109,18 @@ func (p *apply) planGroups(ctx context.Context, brokers []admin.Server, wanted m
 			old, exists := present[name][b]
 			if !exists {
 				old = wire.NewSubscriptionGroupConfig(name)
+				old.OrderByTopic = true
 			}
 			next, _ := d.appliedTo(old) // normalize has checked it
 			next.Attributes, err = attributeChanges(attribute.GroupSet(), exists, old.Attributes, d.Attributes)
 			if err != nil {
 				return fmt.Errorf("group %s: %w", name, err)
 			}
-			p.put("group", name, b, exists, difference(defineGroup(old), d), func() error { return p.PutGroup(ctx, b, next) })
+			was := defineGroup(old)
+			if d.Orderly != nil && !old.OrderByTopic {
+				was.Orderly = &old.ConsumeMessageOrderly // an explicit false is no change
+			}
+			p.put("group", name, b, exists, difference(was, d), func() error { return p.PutGroup(ctx, b, next) })
 		}
 	}
 	readTopics := p.allTopicsOnce(ctx, brokers)

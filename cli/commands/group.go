@@ -134,7 +134,8 @@ type groupOptions struct {
 func (o *groupOptions) addFlags(flags *pflag.FlagSet) {
 	o.flags = flags
 	flags.Int32Var(&o.retries, "retries", 0, "the `NUMBER` of retries before a message is a dead letter; 16 in a new group")
-	flags.BoolVar(&o.orderly, "orderly", false, "deliver in order to gRPC consumers (consumeMessageOrderly); undo with --orderly=false")
+	flags.BoolVar(&o.orderly, "orderly", false, "deliver in order to gRPC consumers (consumeMessageOrderly); undo with --orderly=false. "+
+		"Without the flag, a new group is orderly if its first subscription has a FIFO topic")
 	flags.BoolVar(&o.paused, "paused", false, "deliver no messages to the group (consumeEnable=false); undo with --paused=false")
 	flags.StringArrayVar(&o.attributes, "attribute", nil, "set an attribute, `KEY=VALUE`, or remove it with KEY=; repeatable")
 	flags.StringArrayVar(&o.topics, "topic", nil, "set the group's offsets in this `TOPIC` to the oldest message, "+
@@ -181,13 +182,14 @@ func (a *app) setGroup(ctx context.Context, group string, o *groupOptions, creat
 		config := table[group][b]
 		if create {
 			config = wire.NewSubscriptionGroupConfig(group)
+			config.OrderByTopic = true
 		}
 		config.Attributes = attributes
 		if o.flags.Changed("retries") {
 			config.RetryMaxTimes = o.retries
 		}
 		if o.flags.Changed("orderly") {
-			config.ConsumeMessageOrderly = o.orderly
+			config.SetOrderly(o.orderly)
 		}
 		if o.flags.Changed("paused") {
 			config.ConsumeEnable = !o.paused

@@ -190,7 +190,7 @@ func (r *changeRun) updateGroup(ctx context.Context) error {
 			config.RetryMaxTimes = int32(retries)
 		}
 		if r.Orderly != nil {
-			config.ConsumeMessageOrderly = *r.Orderly
+			config.SetOrderly(*r.Orderly)
 		}
 		if r.Paused != nil {
 			config.ConsumeEnable = !*r.Paused

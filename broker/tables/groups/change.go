@@ -76,6 +76,7 @@ func (t *Table) plan(by account.ID, configs []wire.SubscriptionGroupConfig) (ent
 		if err != nil {
 			return nil, wire.NewError(wire.ResponseSystemError, names.Quote(err.Error()))
 		}
+		t.keepOrder(&config)
 		if err := checkStorable(&config); err != nil {
 			return nil, wire.NewError(wire.ResponseInvalidParameter, "group "+config.GroupName+": "+err.Error())
 		}

@@ -69,24 +69,37 @@ func (t *Table) originAfterUpdate(name string) Origin {
 	return origin
 }
 
-// NoteSubscription makes an automatically created group orderly if its first subscription includes
-// a FIFO topic. Order is a setting of the group, so the topic would otherwise be consumed out of
-// order. The creation itself cannot decide that, because a simple consumer may register its group
-// before it subscribes to anything.
+// NoteSubscription makes a group orderly if its first subscription includes a FIFO topic, unless an
+// administrator has chosen. Order is a setting of the group, so the topic would otherwise be
+// consumed out of order. The creation itself cannot decide that, because a simple consumer may
+// register its group before it subscribes to anything.
 //
 // hot: 0 allocs after the first call.
 func (t *Table) NoteSubscription(g *Group, isFIFO bool) {
-	if origin := g.Origin(); !origin.Automatic || origin.Subscribed {
+	if !g.awaitsSubscription() {
 		return
 	}
 	t.amend(g, func(origin *Origin) {
-		if origin.Automatic && !origin.Subscribed {
+		if g.awaitsSubscription() {
 			config := *g.Config()
 			config.ConsumeMessageOrderly = isFIFO
 			g.config.Store(&config)
 		}
 		origin.Subscribed = true
 	})
+}
+
+func (g *Group) awaitsSubscription() bool {
+	origin := g.Origin()
+	return !origin.Subscribed && (origin.Automatic || g.Config().OrderByTopic)
+}
+
+// keepOrder copies into new settings what the group's first subscription has decided here. The
+// settings may come from a broker at which the group has not subscribed yet.
+func (t *Table) keepOrder(config *wire.SubscriptionGroupConfig) {
+	if g := t.Find(config.GroupName); g != nil && config.OrderByTopic {
+		config.ConsumeMessageOrderly = g.Config().ConsumeMessageOrderly
+	}
 }
 
 // AdmitsConsumer reports whether a gRPC consumer with or without a namespace may use the group. The

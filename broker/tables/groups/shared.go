@@ -34,6 +34,9 @@ func valueOf(config wire.SubscriptionGroupConfig) []byte {
 	if config.Attributes == nil {
 		config.Attributes = map[string]string{}
 	}
+	if config.OrderByTopic {
+		config.ConsumeMessageOrderly = false // each broker decides for itself
+	}
 	// The parameters of a retry policy are kept as JSON text, which is indented after it was read
 	// from the file. Remove the white space, so that equal settings give equal values.
 	policy := &config.GroupRetryPolicy
@@ -62,6 +65,7 @@ func (t *Table) Define(name string, d statelog.Definition) ([]statelog.Entry, er
 		return nil, err
 	}
 	config.GroupName = name
+	t.keepOrder(&config)
 	if err := checkStorable(&config); err != nil {
 		return nil, err
 	}

@@ -32,12 +32,17 @@ func TestGroupThatIsCreatedForAFIFOTopicIsOrderly(t *testing.T) {
 	b.UpdateGroup(`{"groupName":"administered"}`)
 	b.Admin.MustCall(wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: "lookedUp"}, "")
 	b.UpdateGroup(`{"groupName":"lookedUp"}`)
+	b.UpdateGroup(`{"groupName":"undecided","peregrineOrderByTopic":true}`)
+	b.UpdateGroup(`{"groupName":"decided","peregrineOrderByTopic":true}`)
+	subscribe("decided", "F")
+	b.UpdateGroup(`{"groupName":"decided","peregrineOrderByTopic":true,"retryMaxTimes":3}`)
 	subscribe("old", "N")
 	b.Restart(b.Disk)
 	for _, group := range []string{"administered", "lookedUp", "old"} {
 		testutil.Equal(t, "fifo of "+group, subscribe(group, "F"), false)
 	}
-	for _, group := range []string{"push", "withoutSettings", "late", "remoting"} {
+	testutil.Equal(t, "fifo of a group that was created beforehand", subscribe("undecided", "F"), true)
+	for _, group := range []string{"push", "withoutSettings", "late", "remoting", "decided"} {
 		testutil.Equal(t, "fifo of "+group, subscribe(group, "N"), true)
 	}
 }
