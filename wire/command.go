@@ -124,6 +124,13 @@ func (m Misreading) Avoid(reply Reply) *Reply {
 // Version.
 func (c *Command) IsFromGoClient() bool { return c.Language == LanguageGo && c.Version != Version }
 
+// MayCommitForTool reports whether a commit of an offset can come from an administrator's tool,
+// which waits for the response. Java's consumers do not wait, but those of Go and C++ do.
+func (c *Command) MayCommitForTool() bool {
+	isOurs := c.Language == LanguageGo && c.Version == Version
+	return !c.IsOneway() && (c.Language == LanguageJava || isOurs)
+}
+
 // IsTemporary reports whether a code refuses a request that may succeed later. Some clients must
 // not get such a code; see Misreading.
 func (c ResponseCode) IsTemporary() bool {

@@ -6,20 +6,22 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"peregrine/interop"
 )
 
 // These tests show with real clients that a group skips nothing that it has asked for. The programs
-// Members.java, go/members and sdk/go/members read lines such as "push MEMBER GROUP TOPIC FILTER
-// NAMESPACE" and "stop MEMBER", and answer as Lite.java does. The first word may also be lite,
-// grpc, broadcast, or short and shortpop for heartbeats with only a fingerprint. Each delivery
-// prints "got GROUP MEMBER TOPIC BODY".
+// Members.java, go/members, sdk/go/members and python/scenarios.py read lines such as "push MEMBER
+// GROUP TOPIC FILTER NAMESPACE" and "stop MEMBER", and answer as Lite.java does. The first word may
+// also be lite, grpc, broadcast, or short and shortpop for heartbeats with only a fingerprint. Each
+// delivery prints "got GROUP MEMBER TOPIC BODY".
 
 // memberRun is a broker with one of those programs.
 type memberRun struct {
@@ -31,8 +33,8 @@ type memberRun struct {
 	slave      *interop.Peregrine // nil in most runs
 }
 
-// eachClient runs a test for each client, which is a kind of consumer and a version or "go". With
-// "-proxy" after the version, the client goes through a proxy. With "-slave", see addSlave.
+// eachClient runs a test for each client, which is a kind of consumer and a version, "go" or "cpp".
+// With "-proxy" after the version, the client goes through a proxy. With "-slave", see addSlave.
 func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients ...string) {
 	interop.PeregrineOnly(t)
 	t.Parallel()
@@ -63,17 +65,24 @@ func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients .
 
 func (r *memberRun) launchMembers(version string) {
 	t := r.t
-	if version != "go" {
+	dir := t.TempDir()
+	var cmd *exec.Cmd
+	switch version {
+	case "go":
+		source := map[string]string{"push": "go/members", "grpc": "sdk/go/members"}[r.kind]
+		binary := interop.Need(t, "members", func() (string, error) { return interop.Tools.BuildGo(source, interop.SuiteDir) })
+		cmd = interop.Command(dir, binary, r.broker.NameServer(), r.broker.GRPCAddr())
+		cmd.Env = append(cmd.Env, "rocketmq.client.logRoot="+dir)
+	case "cpp":
+		script := interop.Need(t, "python", interop.Tools.PythonProgram)
+		cmd = interop.Command(dir, interop.VenvPython(filepath.Dir(script)), script, "members="+r.broker.NameServer())
+		cmd.Env = append(cmd.Env, "HOME="+dir)
+	default:
 		remoting := interop.Need(t, "members", func() (string, error) { return interop.Tools.ClientClassPath(version) })
 		sdk := interop.Need(t, "members", func() (string, error) { return interop.Tools.SDKJars("5.2.2") })
 		r.launch(sdk+":"+remoting, filepath.Join(interop.Tools.Root, "java", "Members.java"), r.nameServer, r.broker.GRPCAddr())
 		return
 	}
-	source := map[string]string{"push": "go/members", "grpc": "sdk/go/members"}[r.kind]
-	binary := interop.Need(t, "members", func() (string, error) { return interop.Tools.BuildGo(source, interop.SuiteDir) })
-	dir := t.TempDir()
-	cmd := interop.Command(dir, binary, r.broker.NameServer(), r.broker.GRPCAddr())
-	cmd.Env = append(cmd.Env, "rocketmq.client.logRoot="+dir)
 	var err error
 	r.process, err = interop.StartProcess("members", filepath.Join(dir, "client.log"), cmd, r.note)
 	interop.Must(t, err)
@@ -180,7 +189,7 @@ func TestRunningConsumerFollowsARecreatedTopic(t *testing.T) {
 		r.admin("topic create T --queues 2")
 		// Queue 0 grows past the consumer's position, and queue 1 does not.
 		r.awaitAll("a", r.put("t", "many", 30, 1), r.put("t", "few", 4, 2))
-	}, "push-4.9.4", "push-5.5.0", "lite-5.5.0", "push-go")
+	}, "push-4.9.4", "push-5.5.0", "lite-5.5.0", "push-go", "push-cpp")
 }
 
 func TestRunningConsumerFollowsARestoredStore(t *testing.T) {
@@ -200,14 +209,29 @@ func TestRunningConsumerFollowsARestoredStore(t *testing.T) {
 		interop.Must(t, r.process.Cmd.Process.Signal(syscall.SIGSTOP))
 		whileStopped("sh", "-c", "rm -r store && mv backup store")
 		bodies := r.put("t", "new", 30, 1)
+
+		// The consumer's commit must come before its first pull, which would send it back.
+		r.admin("topic update T --perm w")
 		interop.Must(t, r.process.Cmd.Process.Signal(syscall.SIGCONT))
+		time.Sleep(7 * time.Second) // the clients commit every five seconds
+		r.admin("topic update T --perm rw")
 		r.awaitAll("a", bodies)
-	}, "push-4.9.4", "push-5.5.0", "push-go")
+	}, "push-4.9.4", "push-5.5.0", "push-go", "push-cpp")
 }
 
 func TestNewGRPCGroupConsumesAFIFOTopicInOrder(t *testing.T) {
 	eachClient(t, nil, func(r *memberRun) {
 		r.admin("topic create T --type FIFO")
+		bodies := r.put("t", "m", 20, 1)
+		r.join("a", "*")
+		r.expect("a T", false, bodies...)
+	}, "grpc-5.5.0", "grpc-go")
+}
+
+func TestGroupThatWasCreatedBeforehandConsumesAFIFOTopicInOrder(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --type FIFO")
+		r.admin("group create G --topic T")
 		bodies := r.put("t", "m", 20, 1)
 		r.join("a", "*")
 		r.expect("a T", false, bodies...)

@@ -2,6 +2,7 @@
 lines for the Go harness.
 
 Usage: python scenarios.py namesrv=HOST:PORT run=ID [batch=whole] SCENARIO...
+       python scenarios.py members=HOST:PORT
 
 Pass batch=whole if the broker stores a batch as one message."""
 
@@ -293,8 +294,30 @@ def run(session):
         session.event("failed", error=traceback.format_exc())
 
 
+def run_members(name_server):
+    """Runs push consumers. interop/clients/members_full_test.go describes the input and output."""
+    def say(*words):
+        os.write(sys.stdout.fileno(), (" ".join(words) + "\n").encode())
+
+    running = {}
+    for line in sys.stdin:
+        words = line.split()
+        if words[0] == "stop":
+            running.pop(words[1]).shutdown()
+        else:
+            member, group, topic, tags = words[1:5]
+            consumer = running[member] = PushConsumer(group)
+            consumer.set_namesrv_addr(name_server)
+            consumer.set_instance_name(member)
+            consumer.subscribe(topic, lambda m, who=(group, member, topic): say("got", *who, m.body.decode()), tags)
+            consumer.start()
+        say("ok", line.strip())
+
+
 def main():
     options = dict(argument.split("=", 1) for argument in sys.argv[1:] if "=" in argument)
+    if "members" in options:
+        run_members(options["members"])
     sessions = [Session(name, options) for name in sys.argv[1:] if "=" not in name]
     threads = [threading.Thread(target=run, args=[session]) for session in sessions]
     for thread in threads:

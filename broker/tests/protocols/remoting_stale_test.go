@@ -90,3 +90,40 @@ func TestConsumerContinuesWhereTheLogWasCut(t *testing.T) {
 		})
 	}
 }
+
+// These clients commit before their first heartbeat to the restored broker, and wait for the
+// response as a tool does.
+func TestStaleCommitIsNotStoredWhicheverClientSendsIt(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		language wire.Language
+		version  int32
+		want     string
+	}{
+		"the Go client":  {wire.LanguageGo, 317, "3"},
+		"the C++ client": {wire.LanguageCPP, 63, "3"},
+		"mqadmin":        {wire.LanguageJava, wire.Version, "5"},
+		"our own tools":  {wire.LanguageGo, wire.Version, "5"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := Start(t, OnDisk(faultfs.New()))
+			sendTagged(b, "o1", "o2", "o3")
+			ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(committingPull(0, 0)), "code 0 next 3 o1 o2 o3")
+			b.Restart(b.Disk)
+			sendTagged(b, "n1", "n2", "n3", "n4")
+			client := b.Connect()
+			commit := func(offset int64) (isStored bool) {
+				h := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", CommitOffset: offset}
+				client.Write(wire.AppendRequest(nil, client.Encoding, wire.RequestUpdateConsumerOffset, client.Next(), 0, c.language,
+					c.version, h, nil))
+				return client.Receive().Code == 0
+			}
+			testutil.Equal(t, "whether an offset before the cut is stored", commit(3), true)
+			testutil.Equal(t, "whether an offset behind the cut is stored", commit(5), c.want == "5")
+			query := wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}
+			stored, _ := client.MustCall(wire.RequestQueryConsumerOffset, query, "").GetExt("offset")
+			testutil.Equal(t, "the group's offset", string(stored), c.want)
+			testutil.Equal(t, "whether the rejection is logged", b.Log.Count("rejected a consumer offset") > 0, c.want != "5")
+		})
+	}
+}

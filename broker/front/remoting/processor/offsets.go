@@ -120,18 +120,17 @@ func (s *service) predatesReset(from clients.ConnID, group *groups.Group, topic 
 }
 
 // isStaleCommit reports whether a consumer commits a position from before its queue became shorter.
-// A consumer that has just connected again is no member yet, but its periodic commits are one-way.
-// An administrator's tool waits for the response, and may commit any offset.
+// An administrator's tool may commit any offset. A consumer that has just connected again is no
+// member yet either, and only its client tells it from a tool.
 func (s *service) isStaleCommit(r *Request, group *groups.Group, topic *topics.Topic, h *wire.UpdateConsumerOffsetRequestHeader) bool {
-	_, isMember := s.Clients.LookupGroup(group.NameBytes()).InterestOf(r.Conn)
-	if !isMember && !r.Cmd.IsOneway() {
+	if _, isMember := s.Clients.LookupGroup(group.NameBytes()).InterestOf(r.Conn); !isMember && r.Cmd.MayCommitForTool() {
 		return false
 	}
 	id := message.QueueID(h.QueueID)
 	_, isStale := s.Fetch.IsStale(&fetch.Position{Account: r.Access.Account(), Group: group, Topic: topic, ID: id,
 		Offset: message.QueueOffset(h.CommitOffset), Seeks: r.Seeks})
 	// A consumer that was sent back goes on committing its old position for some seconds.
-	return isStale || (r.Cmd.IsOneway() && s.Pulled.EndsWithReset(group.NameBytes(), topic.NameBytes(), id))
+	return isStale || s.Pulled.EndsWithReset(group.NameBytes(), topic.NameBytes(), id)
 }
 
 // updateOffset serves UPDATE_CONSUMER_OFFSET (15). The offset may move backwards.
@@ -172,7 +171,10 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 		return reply(wire.ResponseSuccess, "Offset has been previously reset")
 	}
 	if s.isStaleCommit(r, group, topic, &h) {
-		return reply(wire.ResponseSuccess, "the offset is ignored, because it is from before the queue became shorter")
+		s.Logger.Warn("rejected a consumer offset that may be from before its queue became shorter", "group", group.Name(),
+			"topic", topic.Name(), "queue", h.QueueID, "offset", h.CommitOffset, "remote", r.Remote)
+		return reply(wire.ResponseSystemError, "the offset is not stored, because this broker has not given it to the group, and it may be "+
+			`from before the queue became shorter; to move the group, use "peregrine group seek" or "mqadmin resetOffsetByTime"`)
 	}
 	// Use adminAccount, which holds a Super user to no share. A slave passes on the commits of all
 	// tenants as one Super user.
