@@ -239,13 +239,25 @@ func (r *role) announceEpoch(epoch int32) {
 // lead accepts slaves.
 func (r *role) lead(group ha.Group) error {
 	master, err := ha.StartMaster(ha.MasterOptions{Options: r.options(), Listener: r.Listener, Allow: r.Allow, FS: r.b.fs,
-		Networks: r.security.Networks, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged})
+		Networks: r.security.Networks, Group: group, Controller: r.Controller, OnSetSize: r.setSizeChanged,
+		HasRegisteredSlave: r.hasRegisteredSlave, LastSnapshot: r.snapshots.LastForReplica})
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.master = master
 	r.lease.wake.Notify()
 	r.brokerID = masterID
 	return err
+}
+
+func (r *role) hasRegisteredSlave() (bool, error) {
+	nameServers := r.b.gateway.Directory()
+	if nameServers.Alone() {
+		return false, nil
+	}
+	info, err := nameServers.Brokers()
+	addrs := info.BrokerAddrTable[r.b.cfg.BrokerName].BrokerAddrs
+	delete(addrs, masterID)
+	return len(addrs) > 0, err
 }
 
 func (r *role) setSizeChanged(members int) {

@@ -46,6 +46,12 @@ func (g *Gate) RequireSlaves() {
 	g.unreplicated.Store(false)
 }
 
+// ReleaseSlaves undoes RequireSlaves, also for the records that wait.
+func (g *Gate) ReleaseSlaves() {
+	g.unreplicated.Store(true)
+	g.SlavesAcked(store.Unlimited)
+}
+
 // Appended reports that the log has grown to end. Every append calls it, or one of its two
 // variants.
 //

@@ -114,15 +114,18 @@ func (c *Config) SlaveAcks() int {
 	return c.inSyncReplicas() - 1
 }
 
-// ExpectSlave records that this broker has had a slave. It reports whether that makes sends wait,
-// which is so at the first call on a SYNC_MASTER whose settings lack inSyncReplicas.
-func (c *ReplicationConfig) ExpectSlave() (beginsToWait bool) {
-	return c.hasHadSlave != nil && !c.hasHadSlave.Swap(true)
+// AdaptsToSlave reports whether this is a SYNC_MASTER whose settings lack inSyncReplicas.
+func (c *ReplicationConfig) AdaptsToSlave() bool { return c.expectsSlave != nil }
+
+// ExpectSlave says whether sends wait for a slave, and reports whether that is a change. It has no
+// effect unless AdaptsToSlave.
+func (c *ReplicationConfig) ExpectSlave(expects bool) (hasChanged bool) {
+	return c.AdaptsToSlave() && c.expectsSlave.Swap(expects) != expects
 }
 
 // inSyncReplicas returns the value of that key that applies now.
 func (c *ReplicationConfig) inSyncReplicas() int {
-	if c.hasHadSlave != nil && c.hasHadSlave.Load() {
+	if c.expectsSlave != nil && c.expectsSlave.Load() {
 		return 2
 	}
 	return c.InSyncReplicas

@@ -44,9 +44,9 @@ type ReplicationConfig struct {
 
 	// copies is nil without a controller. All copies of a Config share it.
 	copies *copyDefaults
-	// hasHadSlave is nil except on a SYNC_MASTER without inSyncReplicas; see ExpectSlave. All
+	// expectsSlave is nil except on a SYNC_MASTER without inSyncReplicas; see ExpectSlave. All
 	// copies of a Config share it.
-	hasHadSlave *atomic.Bool
+	expectsSlave *atomic.Bool
 }
 
 // StartsAsSlave reports whether the log can receive records from another broker. That is so for
@@ -135,7 +135,7 @@ func (l *loader) checkReplication(c *Config) {
 	case c.EnableControllerMode:
 		// If the keys let sends wait for no slave, the broker warns when it is elected master.
 	case c.BrokerRole == SyncMaster && !l.isSet("inSyncReplicas"):
-		c.hasHadSlave = new(atomic.Bool)
+		c.expectsSlave = new(atomic.Bool)
 	case c.InSyncReplicas > 1 && c.BrokerRole == AsyncMaster:
 		l.warn(l.setting("inSyncReplicas", c), "has no effect unless brokerRole is SYNC_MASTER")
 	}

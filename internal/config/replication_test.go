@@ -73,7 +73,7 @@ func TestOnlyASyncMasterWithoutInSyncReplicasBeginsToWaitForASlave(t *testing.T)
 		c, _ := mustLoad(t, settings)
 		changed := *c // as by UPDATE_BROKER_CONFIG
 		before := c.SlaveAcks()
-		c.ExpectSlave()
+		c.ExpectSlave(true)
 		equal(t, settings, fmt.Sprint(before, changed.SlaveAcks(), changed.InForce().InSyncReplicas), want)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -210,6 +211,52 @@ func TestSyncMasterWaitsOnceItsFirstSlaveIsNearTheEnd(t *testing.T) {
 			t.Errorf("after a restart, sends wait for %d slaves, want %d", got, want)
 		}
 	}
+}
+
+func TestSyncMasterCountsARegisteredSlaveUnlessItMakesItsFirstCopy(t *testing.T) {
+	master := newNode(t, []string{"brokerRole=SYNC_MASTER"}, "haMaxGapNotInSync=1000")
+	var lastSnapshot atomic.Pointer[time.Time]
+	lastSnapshot.Store(new(time.Time))
+	addr := master.lead(func(o *MasterOptions) {
+		o.HasRegisteredSlave = func() (bool, error) { return true, nil }
+		o.LastSnapshot = func() time.Time { return *lastSnapshot.Load() }
+	})
+	expectWaiting := func(what string, want bool) {
+		t.Helper()
+		testutil.EventuallyWithin(t, time.Minute, what, func() bool { return master.Engine.Gate().LacksSlaves() == want })
+		if end := master.put(1, what); want {
+			master.expectNoAck(end)
+		} else {
+			master.expectAck(end)
+		}
+	}
+	master.expectAck(master.put(50, "before the slave has had time to connect"))
+	expectWaiting("a slave that cannot connect", true)
+
+	slave := connect(t, addr, 0)
+	slave.report(0)
+	expectWaiting("a slave that makes its first copy", false)
+
+	catchUp := func(slave *peer) {
+		end := master.Store.Wrote()
+		testutil.Eventually(t, "the whole log to be sent", func() bool {
+			slaves := master.master.Status().Slaves
+			return len(slaves) == 1 && slaves[0].Sent == end
+		})
+		slave.report(end)
+		testutil.Eventually(t, "the slave to be in sync", func() bool { return master.master.Status().InSync == 2 })
+	}
+	lastSnapshot.Store(new(time.Now()))
+	catchUp(slave)
+	slave.Close()
+	testutil.Eventually(t, "the end of the connection", func() bool { return len(master.master.Status().Slaves) == 0 })
+	expectWaiting("a slave that installs its first snapshot", false)
+
+	slave = connect(t, addr, 0)
+	slave.report(0)
+	catchUp(slave)
+	slave.Close()
+	expectWaiting("a slave that has had a whole copy", true)
 }
 
 func TestAllowList(t *testing.T) {

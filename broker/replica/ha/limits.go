@@ -23,6 +23,12 @@ const (
 	// forkInterval is how often a slave that has stopped following asks its master for a fork.
 	forkInterval = 5 * time.Second
 
+	// Until a SYNC_MASTER has had a slave, it asks a name server for one every registrationPoll.
+	// A slave that is listed has connectWait to connect, which is a little more than Apache
+	// RocketMQ's pause between two attempts.
+	registrationPoll = 2 * time.Second
+	connectWait      = 6 * time.Second
+
 	// confirmDelay is how long a master waits for a packet with data to carry a new confirm offset
 	// to a slave, before it sends a heartbeat for that.
 	confirmDelay = 2 * time.Millisecond

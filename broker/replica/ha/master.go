@@ -47,6 +47,11 @@ type MasterOptions struct {
 	Networks *allowlist.Networks
 	FS       sysio.FS // of the store
 
+	// These may be nil; see firstSlave. HasRegisteredSlave asks a name server. LastSnapshot returns
+	// when a slave has last begun to fetch a snapshot, and must not block.
+	HasRegisteredSlave func() (bool, error)
+	LastSnapshot       func() time.Time
+
 	// The remaining fields are required in controller mode.
 	Group      Group
 	Controller Controller
@@ -71,6 +76,7 @@ type Master struct {
 	mu      sync.Mutex // guards the fields below, and those of the senders that say so
 	conns   []*sender  // oldest first
 	set     syncSet
+	first   firstSlave
 	copies  config.Copies       // as last applied
 	scratch []message.PhyOffset // for advance
 
@@ -94,8 +100,12 @@ func StartMaster(o MasterOptions) (*Master, error) {
 		m.loops.Go(m.maintainSet)
 		m.loops.Go(m.watchPace)
 	}
+	m.first.hasHad = m.Config.SlaveAcks() > 0
 	m.countSlaves()
 	o.Store.CommitLog().SetReplica(false)
+	if m.Config.AdaptsToSlave() && m.HasRegisteredSlave != nil {
+		m.loops.Go(m.watchRegistrations)
+	}
 	m.loops.Go(m.accept)
 	return m, nil
 }
@@ -311,16 +321,15 @@ func (m *Master) countSlaves() {
 		return
 	}
 	near := 0
+	var anyNear *sender
 	for _, c := range m.conns {
 		if c.started && int64(m.Store.Wrote()-max(c.acked, c.from)) <= m.Config.HaMaxGapNotInSync {
 			near++
+			anyNear = c
 		}
 	}
-	// A first slave counts only once it is near the end. It may need hours to copy the log, and
-	// no send would succeed during that time.
-	if near > 0 && m.Config.ExpectSlave() {
-		m.gate.RequireSlaves()
-		m.rememberSlave()
+	if m.Config.AdaptsToSlave() {
+		m.expectFirstSlave(anyNear)
 	}
 	m.gate.SetLacksSlaves(near < m.Config.SlaveAcks())
 }

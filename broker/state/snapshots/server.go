@@ -55,8 +55,9 @@ type Server struct {
 	loops    *loop.Group
 	instance string // see wire.ReadLogResponseHeader
 
-	mu       sync.Mutex // guards sessions; leaf
-	sessions map[clients.ConnID]*session
+	mu             sync.Mutex // guards the fields below; leaf
+	sessions       map[clients.ConnID]*session
+	lastForReplica time.Time
 }
 
 // session is one snapshot on its way to one connection.
@@ -79,6 +80,13 @@ type chunk struct {
 // NewServer returns a Server. Call Stop when no more requests arrive.
 func NewServer(o Options) *Server {
 	return &Server{Options: o, loops: loop.NewGroup(context.Background()), instance: rand.Text(), sessions: map[clients.ConnID]*session{}}
+}
+
+// LastForReplica returns when the last snapshot for a slave was begun.
+func (s *Server) LastForReplica() time.Time {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.lastForReplica
 }
 
 // Stop ends all sessions.
@@ -125,6 +133,9 @@ func (s *Server) session(closed context.Context, conn clients.ConnID, p snapshot
 	c = &session{purpose: p, chunks: make(chan chunk)}
 	c.ctx, c.cancel = context.WithCancel(s.loops.Context())
 	s.sessions[conn] = c
+	if p == snapshot.ForReplica {
+		s.lastForReplica = time.Now()
+	}
 	s.loops.Go(func(context.Context) {
 		defer c.cancel()
 		defer context.AfterFunc(closed, c.cancel)()
