@@ -2,6 +2,7 @@ package produce
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"time"
 
@@ -25,12 +26,22 @@ type sendState struct {
 
 	props sendProperties // validate sets it
 	plain bool           // validate sets it; see isPlain
-	first int            // build sets it: the send's records are Batch.messages[first:]
+
+	// build sets these.
+	first   int // the send's records are Batch.messages[first:]
+	timers  []builtTimer
+	isMixed bool // some messages of a batch send are delayed
 
 	// admit sets these.
 	idempotent bool
 	delay      time.Duration
 	halfOwner  account.ID
+}
+
+// builtTimer is a record of the send that goes to the timer queue.
+type builtTimer struct {
+	index int // in Batch.messages
+	due   message.Millis
 }
 
 // storedQueueID returns the queue of the send's records, unless route changes it.
@@ -229,6 +240,8 @@ func (b *Batch) validateFeatures(req *Request) *wire.Error {
 func (b *Batch) build(req *Request) *wire.Error {
 	h, send := req.Header, &b.send
 	send.first = b.Records()
+	send.timers = send.timers[:0]
+	send.isMixed = false
 	b.messages = b.messages[:send.first] // drop the records of a send that was rejected or panicked
 
 	m := b.addMessage()
@@ -277,8 +290,8 @@ func (b *Batch) admit(req *Request) *wire.Error {
 	if err := b.admitQuotas(req); err != nil {
 		return err
 	}
-	if due := send.props.due; due > 0 && !send.deadLetter {
-		if err := b.s.chargeTimer(owners.Timers, req.Access.Account(), &b.messages[send.first], due); err != nil {
+	for _, t := range send.timers {
+		if err := b.s.chargeTimer(owners.Timers, req.Access.Account(), &b.messages[t.index], t.due); err != nil {
 			return err
 		}
 	}
@@ -315,10 +328,10 @@ func (b *Batch) accept() {
 	// Look the queue up only now. That creates it, and a queue stays in memory once it is created,
 	// so an invalid send must not get this far. A record that route has readdressed has its queue
 	// already.
-	if records[0].Queue == nil {
+	if records[0].Queue == nil || send.isMixed {
 		queue := send.topic.Queue(send.storedQueueID()).Sequence()
 		for i := range records {
-			records[i].Queue = queue
+			records[i].Queue = cmp.Or(records[i].Queue, queue)
 		}
 	}
 
@@ -338,6 +351,7 @@ func (b *Batch) accept() {
 	res.first = send.first
 	res.end = len(b.messages)
 	res.topic = send.topic
+	res.isMixed = send.isMixed
 	res.idempotent = send.idempotent
 	res.exempt = send.props.exempt
 	res.received = send.topic.Traffic.Received[send.props.messageType()].Get()

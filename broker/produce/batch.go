@@ -55,6 +55,7 @@ type Result struct {
 
 	first, end int              // Records is Batch.messages[first:end]
 	topic      *topics.Topic    // to which the send was addressed
+	isMixed    bool             // see sendState
 	halfOwner  account.ID       // who has sent it, if it is a half message
 	received   *stats.Histogram // of topic
 

@@ -167,6 +167,7 @@ func (b *Batch) addressLight(records []store.Message) *wire.Error {
 	}
 	ofEarlierSends := pins.Len()
 	for _, r := range b.light.records {
+		ofEarlierRecords := pins.Len()
 		if err := service.PinFor(b.light.by, pins, r.names, !message.FeedsLightQueues(records[r.index].Topic)); err != nil {
 			service.Unpin(pins, ofEarlierSends) // a batch send is rejected as a whole
 			if rejection, ok := errors.AsType[*wire.Error](err); ok {
@@ -179,9 +180,8 @@ func (b *Batch) addressLight(records []store.Message) *wire.Error {
 		} else {
 			// The record is delayed or a half message, so it enters its light queues only when it
 			// is delivered. They were pinned just to check the quota, since the producer cannot be
-			// told about that later. Such a record is the only record of its send, so all of the
-			// send's pins can go.
-			service.Unpin(pins, ofEarlierSends)
+			// told about that later.
+			service.Unpin(pins, ofEarlierRecords)
 		}
 	}
 	return nil

@@ -44,6 +44,11 @@ type sendProperties struct {
 // isTimer reports whether the timer properties apply (HookUtils.checkIfTimerMessage).
 func (p *sendProperties) isTimer() bool { return p.timed && p.level <= 0 }
 
+// isDelayedElement reports whether a message of a batch asks for a delay; dropServedTimes must have
+// run. A consumer that forwards its messages in batches still has old delays in them. A delivered
+// message with a delay level has REAL_TOPIC.
+func (p *sendProperties) isDelayedElement() bool { return p.timed || (p.level > 0 && !p.mayBeServed) }
+
 // dropServedTimes decides whether a message that a consumer sends again asks for a new time. If it
 // does, that time also overrides a delay level, because a delivered message keeps its old level.
 //

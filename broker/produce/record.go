@@ -27,6 +27,9 @@ func (b *Batch) addSingle(m *store.Message, req *Request) *wire.Error {
 	if err := b.route(m); err != nil {
 		return err
 	}
+	if due := b.send.props.due; due > 0 {
+		b.send.timers = append(b.send.timers, builtTimer{b.send.first, due})
+	}
 	return checkGrowth(m.Properties, len(m.PropertiesSuffix)+b.send.props.extraGrowth())
 }
 
@@ -93,11 +96,12 @@ func growth(text []byte) int {
 }
 
 // addElements adds one record per element of the body, using the last message as the template. The
-// records are joined, and their properties are stored unchanged but for light queues.
+// records are joined, and their properties are stored unchanged but for light queues and delays.
 //
 // hot: 0 allocs.
 func (b *Batch) addElements(req *Request) *wire.Error {
 	first := len(b.messages) - 1
+	template := b.messages[first]
 	it := message.Batch(req.Body)
 	var e message.BatchElement
 	// Limit the number of messages. A record takes many times the memory of a small element of the
@@ -114,19 +118,50 @@ func (b *Batch) addElements(req *Request) *wire.Error {
 		m := &b.messages[first]
 		if n > 0 {
 			m = b.addMessage()
-			*m = b.messages[first] // indexed again, because addMessage may have moved the slice
+			*m = template
 			m.Joined = true
 		}
 		m.Body = e.Body
 		m.BodyCRC = message.BodyCRC(e.Body)
 		m.Flag = e.Flag
 		m.Properties = b.element.light.withoutOffsets(e.Properties)
+		if b.element.isDelayedElement() {
+			if err := b.delayElement(m); err != nil {
+				return err
+			}
+		}
 	}
 	if err := it.Err(); err != nil {
 		return unreadableBatch(err)
 	}
 	b.messages = b.messages[:first+n]
 	return nil
+}
+
+// delayElement routes a message of a batch send as if it had been sent alone. A client may pack
+// messages into a batch without the application's knowledge, as Java does with setAutoBatch.
+//
+// hot: 0 allocs once the arena has grown.
+func (b *Batch) delayElement(m *store.Message) (err *wire.Error) {
+	send := &b.send
+	ofBatch := send.props
+	defer func() { send.props = ofBatch }()
+	send.props = b.element
+	send.props.half = false // a forwarded message still has TRAN_MSG
+	if send.props.isTimer() {
+		if send.props.due, err = b.s.timerDue(m.Properties); err != nil {
+			return err
+		}
+	}
+	m.Properties = b.storedProperties(m.Properties, false)
+	if err := b.route(m); err != nil {
+		return err
+	}
+	send.isMixed = true
+	if send.props.due > 0 {
+		send.timers = append(send.timers, builtTimer{len(b.messages) - 1, send.props.due})
+	}
+	return checkGrowth(m.Properties, send.props.extraGrowth())
 }
 
 // checkElement validates message index of a batch send.
@@ -144,14 +179,11 @@ func (b *Batch) checkElement(req *Request, index int, e *message.BatchElement) *
 	if err := checkGrowth(e.Properties, props.extraGrowth()); err != nil {
 		return err
 	}
-	// The messages of a batch are stored together, so none can be delayed. But a consumer that
-	// forwards its messages in batches still has old delays in them, and TRAN_MSG. A delivered
-	// message with a delay level has REAL_TOPIC.
 	if props.timed {
 		props.dropServedTimes(e.Properties, b.s.store.Now())
 	}
-	if props.timed || (props.level > 0 && !props.mayBeServed) {
-		return errDelayedBatch
+	if props.isDelayedElement() && b.send.packs(req.Header) {
+		return errDelayedBatch // all messages share one record
 	}
 	if props.inner {
 		return errInnerNum

@@ -47,6 +47,12 @@ type tally struct {
 
 // hot: 0 allocs once the topic is known.
 func (t *tally) add(s *Service, r *Result) {
+	if r.isMixed {
+		for i := range r.Records {
+			t.add(s, &Result{Records: r.Records[i : i+1], topic: r.topic, received: r.received})
+		}
+		return
+	}
 	records := max(int64(len(r.Records)), r.Records[0].Offsets()) // a batch record counts as its messages
 	size := int64(0)
 	for i := range r.Records {

@@ -13,6 +13,7 @@ import (
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store"
 	"peregrine/wire"
 )
@@ -35,26 +36,37 @@ func TestANewTimeRemovesTheServedDelay(t *testing.T) {
 	}
 }
 
-func TestABatchRejectsOnlyNewDelays(t *testing.T) {
+func TestABatchDelaysOnlyTheMessagesWithANewDelay(t *testing.T) {
 	s, _ := open(t)
-	for properties, want := range map[string]*wire.Error{
-		"DELAY=3;":           errDelayedBatch,
-		"TIMER_DELAY_SEC=5;": errDelayedBatch,
-		fmt.Sprintf("__STARTDELIVERTIME=%d;", now()+3600_000): errDelayedBatch,
-		servedDelay + "TIMER_DELAY_SEC=5;":                    errDelayedBatch,
+	for properties, topic := range map[string]string{
+		"DELAY=3;":                         message.ScheduleTopic,
+		"TIMER_DELAY_SEC=5;":               message.TimerTopic,
+		"TRAN_MSG=true;TIMER_DELAY_SEC=5;": message.TimerTopic,
+		fmt.Sprintf("__STARTDELIVERTIME=%d;", now()+3600_000): message.TimerTopic,
+		servedDelay + "TIMER_DELAY_SEC=5;":                    message.TimerTopic,
 
-		"DELAY=0;":              nil,
-		"DELAY=3;REAL_TOPIC=T;": nil,
-		"__STARTDELIVERTIME=1;": nil,
-		"TIMER_DELIVER_MS=1;":   nil,
-		servedDelay:             nil,
-		servedTime:              nil,
+		"DELAY=0;":              "T",
+		"DELAY=3;REAL_TOPIC=T;": "T",
+		"__STARTDELIVERTIME=1;": "T",
+		"TIMER_DELIVER_MS=1;":   "T",
+		servedDelay:             "T",
+		servedTime:              "T",
 	} {
 		batch := request("T", "", asBatch)
-		batch.Body = message.AppendBatchElement(batch.Body, 0, []byte("m"), request("T", properties).Header.Properties)
-		if _, _, err := s.NewBatch().Send(batch); err != want {
-			t.Errorf("%s: the error is %v, want %v", properties, err, want)
+		batch.Body = nil
+		for _, each := range []string{properties, "", properties, ""} {
+			batch.Body = message.AppendBatchElement(batch.Body, 0, []byte("m"), request("T", each).Header.Properties)
 		}
+		r, _, err := s.NewBatch().Send(batch)
+		if err != nil {
+			t.Fatal(properties, err)
+		}
+		var topics []string
+		for _, m := range r.Records {
+			topics = append(topics, string(m.Topic))
+		}
+		testutil.Equal(t, "the topics with "+properties, topics, []string{topic, "T", topic, "T"})
+		testutil.Equal(t, "the offsets", r.Records[3].QueueOffset > r.Records[1].QueueOffset, true)
 	}
 }
 

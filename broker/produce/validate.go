@@ -15,7 +15,8 @@ var (
 
 	errBadLevel     = wire.NewError(wire.ResponseSystemError, "the delay level (property DELAY) is not a number")
 	errDelayedBatch = wire.NewError(wire.ResponseMessageIllegal,
-		"the message is illegal: a batch cannot be delayed (property DELAY, TIMER_* or __STARTDELIVERTIME); send its messages one by one")
+		"the message is illegal: a batch cannot be delayed (property DELAY, TIMER_* or __STARTDELIVERTIME) as a whole, "+
+			"nor on a topic with queue.type=BatchCQ; send its messages one by one")
 
 	errInnerBatch = wire.NewError(wire.ResponseMessageIllegal, "the message is illegal: sysFlag inner batch is reserved for the broker")
 	errBadHalf    = wire.NewError(wire.ResponseMessageIllegal,

@@ -75,9 +75,6 @@ func checkPostponed(t *testing.T, events []interop.Event) {
 			t.Errorf("a message with a delay of %d ms was delivered after %d ms", want, got)
 		}
 	}
-	if rejected := interop.OfKind(events, "rejected"); len(rejected) != 1 || !strings.Contains(rejected[0].Remark, "cannot be delayed") {
-		t.Errorf("the rejections of the delayed batch are %+v", rejected)
-	}
 }
 
 func TestJavaSDKCommitsAfterTheUsualChecks(t *testing.T) {

@@ -73,11 +73,12 @@ func postponed(s *session) error {
 	if _, err := p.SendSync(context.Background(), vendor); err != nil {
 		return err
 	}
-	delayed := primitive.NewMessage(topic, []byte("m")).WithDelayTimeLevel(2)
-	if _, err := p.SendSync(context.Background(), primitive.NewMessage(topic, []byte("m")), delayed); err != nil {
-		s.event("rejected", fields{"remark": err.Error()})
+	prompt := primitive.NewMessage(topic, []byte("m")).WithTag("0")
+	delayed := primitive.NewMessage(topic, []byte("m")).WithTag("5000").WithDelayTimeLevel(2)
+	if _, err := p.SendSync(context.Background(), prompt, delayed); err != nil {
+		return err
 	}
-	s.awaitDeliveries(1)
+	s.awaitDeliveries(3)
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/message"
@@ -44,6 +45,34 @@ func TestDelayedSend(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// Java packs any messages into a batch if the application has called setAutoBatch.
+func TestDelayedMessagesInABatchComeAtTheirTime(t *testing.T) {
+	t.Parallel()
+	for _, attributes := range []string{"", "+idempotence.window=60"} {
+		InVirtualTime(t, func(t *testing.T) {
+			b := Start(t, With("messageDelayLevel=20s"))
+			c := b.Connect()
+			c.MustCall(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{Topic: "T", ReadQueueNums: 1, WriteQueueNums: 1,
+				Perm: 6, Attributes: &attributes}, "")
+			var batch []byte
+			for _, m := range [][2]string{{"timer", "TIMER_DELAY_SEC\x0110\x02"}, {"first"}, {"level", "DELAY\x011\x02"}, {"second"}} {
+				batch = message.AppendBatchElement(batch, 0, []byte(m[0]), []byte("UNIQ_KEY\x01"+m[0]+"\x02"+m[1]))
+			}
+			h := SendHeader("T", 0, "")
+			h.Batch = true
+			sent := Now()
+			c.MustSend(h, batch)
+			if attributes != "" {
+				c.MustSend(h, batch)
+			}
+			time.Sleep(time.Minute)
+			testutil.Equal(t, "the queue", strings.Join(c.Drain("T", 0, 0, 4), " "), "first second timer level")
+			testutil.Equal(t, "the end of the queue", b.Store.Queue("T", 0).Max(), 4)
+			testutil.Equal(t, "whether the timer has waited", c.At("T", 0, 2).StoreTimestamp >= sent+10_000, true)
+		})
 	}
 }
 

@@ -1,8 +1,7 @@
 package peregrine.interop;
 
-import java.util.Collections;
+import java.util.Arrays;
 import java.util.concurrent.atomic.AtomicInteger;
-import org.apache.rocketmq.client.exception.MQBrokerException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
@@ -58,12 +57,10 @@ final class PromiseScenarios {
         send(producer, received, 4000, "TIMER_DELAY_SEC", 4);
         Message vendor = new Message(topic, new byte[1]);
         send(producer, vendor, 5000, "__STARTDELIVERTIME", System.currentTimeMillis() + 5000);
-        try {
-            producer.send(Collections.singletonList(vendor));
-        } catch (MQBrokerException e) {
-            session.report.event("rejected", "remark", e.getErrorMessage());
-        }
-        session.awaitDeliveries(6);
+        Message batched = new Message(topic, "3000", new byte[1]);
+        MessageAccessor.putProperty(batched, "TIMER_DELAY_SEC", "3");
+        producer.send(Arrays.asList(batched, new Message(topic, "0", new byte[1])));
+        session.awaitDeliveries(8);
     }
 
     private static void send(DefaultMQProducer producer, Message message, int delayMs, String property, long value) throws Exception {
