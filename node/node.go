@@ -88,6 +88,7 @@ type Node struct {
 	secured    // set by loadSecurity
 	controller embeddedController
 	memory     *budget.Ledgers
+	advertised *advertisedAddresses // nil with access control
 
 	// The remaining fields are those of a broker.
 	live    *config.Live

@@ -1,6 +1,7 @@
 package allowlist
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"net"
@@ -8,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 )
 
 // unrouted are the ranges, besides the private ones, that the internet does not route. Providers,
@@ -25,10 +27,17 @@ func isPublic(ip netip.Addr) bool {
 	return ip.IsGlobalUnicast() && !ip.IsPrivate() && !isUnrouted
 }
 
+// localDomains are the endings of names that public DNS cannot have.
+var localDomains = []string{".local", ".internal", ".svc", ".localdomain", ".localhost", ".lan", ".home.arpa"}
+
+// nameLookupMax is how long MayBePublic waits for DNS.
+const nameLookupMax = 2 * time.Second
+
 // MayBePublic reports whether an advertised HOST or HOST:PORT may be meant for clients on the
-// internet. A name counts whatever it resolves to here, because the name of a cloud machine has a
-// private address inside its cloud and a public address elsewhere.
-func MayBePublic(advertised string) bool {
+// internet. A name that public DNS can have counts whatever it resolves to here, because the name
+// of a cloud machine has a private address inside its cloud and a public address elsewhere. Any
+// other name counts only if it resolves to a public address, so the call may wait for DNS.
+func MayBePublic(ctx context.Context, lookup Lookup, advertised string) bool {
 	host, _, err := net.SplitHostPort(advertised)
 	if err != nil {
 		host = strings.Trim(advertised, "[]")
@@ -36,7 +45,18 @@ func MayBePublic(advertised string) bool {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return isPublic(ip)
 	}
-	return host != "" && !strings.EqualFold(host, "localhost")
+	name := strings.ToLower(strings.TrimSuffix(host, "."))
+	if name == "" || name == "localhost" {
+		return false
+	}
+	isLocal := slices.ContainsFunc(localDomains, func(domain string) bool { return strings.HasSuffix(name, domain) })
+	if strings.Contains(name, ".") && !isLocal {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, nameLookupMax)
+	defer cancel()
+	addrs, _ := lookup(ctx, "ip", host) // a name that does not resolve lets no stranger in
+	return slices.ContainsFunc(addrs, isPublic)
 }
 
 // Networks decides which peers a server without access control serves: those that are not on the

@@ -1,7 +1,10 @@
 package allowlist
 
 import (
+	"context"
+	"net"
 	"net/netip"
+	"strings"
 	"testing"
 
 	"peregrine/internal/testutil"
@@ -24,12 +27,23 @@ func TestNetworksTrustOnlyPrivateAndListedAddresses(t *testing.T) {
 }
 
 func TestAdvertisedAddressesThatMayBePublic(t *testing.T) {
+	lookup := func(_ context.Context, _, host string) ([]netip.Addr, error) {
+		switch {
+		case strings.HasPrefix(host, "public"):
+			return []netip.Addr{netip.MustParseAddr("10.0.0.5"), netip.MustParseAddr("2001:db8::1")}, nil
+		case strings.HasPrefix(host, "unknown"):
+			return nil, &net.DNSError{IsNotFound: true}
+		}
+		return []netip.Addr{netip.MustParseAddr("10.0.0.5")}, nil
+	}
 	for addr, want := range map[string]bool{
 		"203.0.113.1": true, "203.0.113.1:10911": true, "[2001:db8::1]:10911": true, "[2001:db8::1]": true, "2001:db8::1": true,
-		"mq.example.com": true, "mq0:8081": true,
+		"mq.example.com": true, "unknown.example.com": true, "mq.internal.example.com": true, "public0:8081": true, "public.local": true,
+
 		"": false, "localhost": false, "LOCALHOST:10911": false, "127.0.0.1": false, "10.0.0.5:10911": false, "[fd00::1]:1": false,
-		"0.0.0.0": false,
+		"0.0.0.0": false, "mq0:8081": false, "unknown": false, "mq0.local": false, "ip-10-0-0-5.ec2.Internal.": false,
+		"mq-0.mq.prod.svc:10911": false, "mq-0.mq.prod.svc.cluster.local": false,
 	} {
-		testutil.Equal(t, "whether "+addr+" may be public", MayBePublic(addr), want)
+		testutil.Equal(t, "whether "+addr+" may be public", MayBePublic(t.Context(), lookup, addr), want)
 	}
 }

@@ -184,6 +184,28 @@ func TestTrustedNetworkIsServedLikeAPrivateOne(t *testing.T) {
 	testutil.Equal(t, "rejections in the master's log", masterLog.Count("refused"), 0)
 }
 
+// The installation page advertises a name such as mq0, on machines that may have a public address
+// too.
+func TestLocalNameIsPublicOnlyIfItResolvesToAPublicAddress(t *testing.T) {
+	for address, isPublic := range map[string]bool{"10.77.0.1": false, "203.0.113.1": true} {
+		m := newTwoMachines(t)
+		interop.Must(t, os.WriteFile(filepath.Join(m.dir, "hosts"), []byte("127.0.0.1 localhost\n"+address+" mq0\n"), 0o644))
+		m.writeConf("brokerIP1=mq0")
+		// "ip netns exec" gives each command its own mounts.
+		const resolving = "mount --bind hosts /etc/hosts; "
+		_, log := m.run(m.server, "sh -c '"+resolving+"exec $P serve -c broker.conf'")
+		m.awaitLine(log, "ready: ")
+		m.ok(m.server, resolving+"$P topic create orders")
+		for _, host := range publicHosts {
+			if script := resolving + "$P produce orders hello -n " + host + ":9876"; isPublic {
+				m.ok(m.peer, script)
+			} else {
+				m.fails(script, publicPeer[host], trustedKey)
+			}
+		}
+	}
+}
+
 // Many guides set up a cloud machine like this: a name server without a file, and a broker that
 // has the machine's public address both in brokerIP1 and in namesrvAddr.
 func TestCloudMachineLetsPublicClientsOnlyProduceAndConsume(t *testing.T) {

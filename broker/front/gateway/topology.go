@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -227,18 +228,23 @@ func (t *topology) fetch(by account.ID, topic string) {
 	}
 	r.fetching = true
 	t.fetches.Add(by, 1)
-	t.gateway.tasks.Go(func(context.Context) { t.update(by, topic, r) })
+	t.gateway.tasks.Go(func(ctx context.Context) { t.update(ctx, by, topic, r) })
+}
+
+// mayBePublic asks DNS only for a proxy that judges its clients by their addresses.
+func (t *topology) mayBePublic(ctx context.Context, addr string) bool {
+	return t.gateway.o.Security.Networks.ServesPublic() || allowlist.MayBePublic(ctx, net.DefaultResolver.LookupNetIP, addr)
 }
 
 // update fetches the route of a topic into r, and wakes the requests that wait for it. It keeps the
 // old route if no name server responds.
-func (t *topology) update(by account.ID, topic string, r *route) {
+func (t *topology) update(ctx context.Context, by account.ID, topic string, r *route) {
 	defer t.wakeLoops()
 	asked := time.Now()
 	data, err := t.gateway.directory.Route(topic)
 	mayBePublic := false
 	for i, b := range data.BrokerDatas {
-		mayBePublic = mayBePublic || allowlist.MayBePublic(b.BrokerAddrs[0])
+		mayBePublic = mayBePublic || t.mayBePublic(ctx, b.BrokerAddrs[0])
 		// List the proxy's address as the master (id 0) even while a broker name in the view has no
 		// master. Clients then keep sending, and the gateway holds their requests during the
 		// election.
