@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"net/netip"
+	"slices"
 	"time"
 
 	"peregrine/broker"
@@ -30,6 +31,20 @@ func (r route) method() string {
 	return http.MethodGet
 }
 
+// addressesOf returns the client that a PROXY header names, and the address for access control.
+// They are netio.Conn's Remote and Source.
+func (e endpoints) addressesOf(request *http.Request) (client, source netip.AddrPort) {
+	source, _ = netip.ParseAddrPort(request.RemoteAddr)
+	client, _ = perf.ProxyHeader(request)
+	if !client.IsValid() {
+		return source, source
+	}
+	if slices.ContainsFunc(e.proxies, func(p netip.Prefix) bool { return p.Contains(source.Addr().Unmap()) }) {
+		return client, client
+	}
+	return client, source
+}
+
 // guard returns the route with HTTP Basic authentication against the users of the access control.
 // Without access control, the route is served only to the trusted networks.
 func (e endpoints) guard(r route) perf.Route {
@@ -40,8 +55,8 @@ func (e endpoints) guard(r route) perf.Route {
 		return guarded
 	}
 	guarded.Access = func(request *http.Request) error {
-		source, _ := netip.ParseAddrPort(request.RemoteAddr)
-		if err := e.networks.Check(source.Addr(), r.path); err != nil {
+		client, source := e.addressesOf(request)
+		if err := e.networks.Check(e.networks.Stranger(client.Addr(), source.Addr()), r.path); err != nil {
 			return err
 		}
 		if err := r.access(request); err != nil || e.users == nil {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/netip"
 	"strings"
 	"syscall"
 
@@ -28,6 +29,7 @@ type endpoints struct {
 	tls     *tlsconfig.Server
 
 	networks *allowlist.Networks // nil with access control
+	proxies  []netip.Prefix      // peregrine.trustedProxies; startHTTP sets it
 
 	console  *console.Console // nil for a name server
 	messages perf.Access
@@ -155,6 +157,7 @@ func (n *Node) startHTTP(e endpoints) (*perf.Server, error) {
 	if !on {
 		addr = perf.Off
 	}
+	e.proxies, _ = n.cfg.TrustedProxyPrefixes() // the configuration has been checked
 	web, err := perf.Start(perf.Options{Addr: addr, Routes: e.routes(), Connections: budget.Files().HTTP - exporterConnections(n.cfg),
 		Hosts: strings.Split(n.cfg.HTTPHosts, ","), TLS: e.tls, Logger: n.logger})
 	switch {

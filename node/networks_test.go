@@ -1,8 +1,10 @@
 package node
 
 import (
+	"bufio"
 	"context"
 	"fmt"
+	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -146,4 +148,20 @@ func TestPublicPeerGetsOnlyTheProbesOverHTTP(t *testing.T) {
 	}
 	response, _ := s.get("/metrics")
 	testutil.Equal(t, "the status of the metrics on this machine", response.StatusCode, http.StatusOK)
+}
+
+func TestHTTPPortJudgesTheClientInAProxyHeader(t *testing.T) {
+	s := startServer(t)
+	for source, want := range map[string]int{publicV4: http.StatusForbidden, publicV6: http.StatusForbidden, "10.0.0.7": http.StatusOK} {
+		socket := s.dialFor(source, strings.TrimPrefix(s.url, "http://"))
+		responses := bufio.NewReader(socket)
+		for path, want := range map[string]int{"/metrics": want, "/livez": http.StatusOK} {
+			fmt.Fprintf(socket, "GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n", path)
+			response, err := http.ReadResponse(responses, nil)
+			s.check(err)
+			_, err = io.Copy(io.Discard, response.Body)
+			s.check(err)
+			testutil.Equal(t, "the status of "+path+" for "+source, response.StatusCode, want)
+		}
+	}
 }

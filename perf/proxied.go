@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"net"
 	"net/http"
+	"net/netip"
 	"sync"
 
 	"peregrine/internal/proxyproto"
@@ -24,13 +25,14 @@ func (l proxiedListener) Accept() (net.Conn, error) {
 	return c, nil
 }
 
-// proxiedConn skips the header at its first read, so that Accept never waits for a client. The
-// address in the header is not used.
+// proxiedConn skips the header at its first read, so that Accept never waits for a client.
 type proxiedConn struct {
 	net.Conn
 	input     *bufio.Reader
 	hasHeader func() bool
-	err       error // of reading the header
+	// These are set by hasHeader.
+	client netip.AddrPort // zero unless the header names a client
+	err    error          // of reading the header
 }
 
 func (c *proxiedConn) Read(b []byte) (int, error) {
@@ -48,9 +50,10 @@ func (c *proxiedConn) skipHeader() (found bool) {
 	for n := 1; c.err == nil; n++ {
 		var start []byte
 		start, c.err = c.input.Peek(n)
-		if _, size, ok := proxyproto.Parse(start); !ok {
+		if client, size, ok := proxyproto.Parse(start); !ok {
 			return false
 		} else if size > 0 {
+			c.client = netip.AddrPortFrom(client.Addr().Unmap(), client.Port())
 			_, c.err = c.input.Discard(size)
 			return true
 		}
@@ -58,8 +61,14 @@ func (c *proxiedConn) skipHeader() (found bool) {
 	return false
 }
 
-// isProxied reports whether the connection of r began with a header.
-func isProxied(r *http.Request) bool {
-	c, ok := r.Context().Value(connKey{}).(*connState)
-	return ok && c.conn.(*tlsconfig.Conn).Conn.(*proxiedConn).hasHeader()
+// ProxyHeader reports whether the connection of r began with a header. client is the address that
+// the header names, or zero. Any peer can send a header.
+func ProxyHeader(r *http.Request) (client netip.AddrPort, found bool) {
+	state, ok := r.Context().Value(connKey{}).(*connState)
+	if !ok {
+		return client, false
+	}
+	c := state.conn.(*tlsconfig.Conn).Conn.(*proxiedConn)
+	found = c.hasHeader()
+	return c.client, found
 }

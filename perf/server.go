@@ -71,7 +71,8 @@ func ThisMachine(r *http.Request) error {
 	named, _ := netip.ParseAddr(host)
 	forwarded := slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
 		func(name string) bool { return r.Header[name] != nil })
-	isRemote := err != nil || !peer.Addr().IsLoopback() || forwarded || isProxied(r)
+	_, isProxied := ProxyHeader(r)
+	isRemote := err != nil || !peer.Addr().IsLoopback() || forwarded || isProxied
 	namesOtherHost := !named.IsLoopback() && !strings.EqualFold(host, "localhost")
 	if isRemote || namesOtherHost {
 		return errors.New("served to this machine only, at localhost or 127.0.0.1")

@@ -76,6 +76,22 @@ func (n *Networks) Trusts(ip netip.Addr) bool {
 	return n == nil || !isPublic(ip) || slices.ContainsFunc(n.Listed, func(l *List) bool { return l.Contains(ip) })
 }
 
+// Stranger returns the address by which a connection is judged if it is not trusted, and else the
+// zero address, which is trusted. client is what a PROXY header names. source is the peer, or that
+// client if the peer is in peregrine.trustedProxies.
+//
+// The header of a peer that is not trusted counts for nothing. The header of a trusted peer always
+// counts, or a load balancer on a private network would let everyone in.
+func (n *Networks) Stranger(client, source netip.Addr) netip.Addr {
+	switch {
+	case !n.Trusts(source):
+		return source
+	case !n.Trusts(client):
+		return client
+	}
+	return netip.Addr{}
+}
+
 // ServesPublic reports whether the peers that are not trusted may still produce and consume.
 //
 // hot: 0 allocs.

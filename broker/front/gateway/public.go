@@ -18,15 +18,7 @@ import (
 
 // judgeAddress sets c.public. Call it again after a PROXY header.
 func (c *conn) judgeAddress() {
-	c.public = netip.Addr{}
-	// Source comes last and so wins: the PROXY header of a peer that is not trusted counts for
-	// nothing. The header of a trusted peer counts even if that peer is not in
-	// peregrine.trustedProxies, or a load balancer on a private network would let everyone in.
-	for _, addr := range [...]netip.Addr{c.net.Remote.Addr(), c.net.Source.Addr()} {
-		if !c.loop.gateway.o.Security.Networks.Trusts(addr) {
-			c.public = addr
-		}
-	}
+	c.public = c.loop.gateway.o.Security.Networks.Stranger(c.net.Remote.Addr(), c.net.Source.Addr())
 }
 
 // isUnwelcome reports whether this node would not let the client produce and consume.
