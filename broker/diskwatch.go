@@ -48,7 +48,9 @@ func (d *diskWatch) fault(now time.Time) error {
 // disk that has only crossed diskSpaceWarningLevelRatio still has room for the last writes.
 func (d *diskWatch) preventsClose(fault error) bool {
 	if full, ok := errors.AsType[*store.DiskFullError](fault); ok {
-		return full.Cause != nil || full.Free < closeBytesMin || d.b.store.CommitLog().HasFailedWrites()
+		// On a very small disk, closeBytesMin is more than the space behind the limit.
+		lacksRoom := full.Free < closeBytesMin && full.UsedPct > 99
+		return full.Cause != nil || lacksRoom || d.b.store.CommitLog().HasFailedWrites()
 	}
 	return fault != nil
 }
