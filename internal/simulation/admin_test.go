@@ -37,7 +37,8 @@ func (o *model) topics() (list []*topic) {
 	return list
 }
 
-// create takes topic, kind, queues, idempotent, lite and reserve, which is in hours.
+// create takes topic, kind, queues, idempotent, lite and reserve, which is in hours. With filter,
+// the group that pulls wants only the messages with that tag.
 func (s *simulation) create(st step) {
 	s.up()
 	s.settleTopics()
@@ -45,7 +46,7 @@ func (s *simulation) create(st step) {
 	if name.current != nil || name.unsettled {
 		return
 	}
-	t := &topic{topicName: name, queues: max(st.number("queues"), 1), byID: map[string]*sent{}}
+	t := &topic{topicName: name, queues: max(st.number("queues"), 1), byID: map[string]*sent{}, filter: st.text("filter")}
 	var attributes []string
 	switch st.text("kind") {
 	case "batch":
@@ -127,7 +128,7 @@ func (s *simulation) checkRejection(what string, r response) {
 func (s *simulation) auditTopics() (complaint string) {
 	for _, text := range slices.Sorted(maps.Keys(s.names)) {
 		name := s.names[text]
-		if name.unsettled || text == retryTopic {
+		if name.unsettled || isMadeBySendBack(text) {
 			continue
 		}
 		config, r := topicConfig(s.call, text)

@@ -90,8 +90,7 @@ func (s *simulation) pull(group, topic string, queue int, from int64, count int,
 		s.tickIfLater()
 		return got, true
 	case wire.ResponseTopicNotExist:
-		// The retry topic is created by the first retry.
-		return pulled{next: from, end: true}, topic == retryTopic
+		return pulled{next: from, end: true}, isMadeBySendBack(topic)
 	}
 	return got, false
 }
@@ -329,12 +328,13 @@ func (s *simulation) isSuperseded(m *sent) bool {
 }
 
 // isDue reports whether the broker is able and obliged to deliver a pending message now.
-func (s *simulation) isDue(m *sent) bool {
+func (s *simulation) isDue(m *sent) bool { return !s.conditions().mayReject && s.isTimeFor(m) }
+
+// isTimeFor is isDue for a broker whose disk has room.
+func (s *simulation) isTimeFor(m *sent) bool {
 	p := m.pending
 	c := s.conditions()
 	switch {
-	case c.mayReject:
-		return false
 	case p.kind == timers:
 		return s.wall >= p.due
 	case c.tierOn() && c.tierFails:

@@ -181,7 +181,7 @@ func (s *simulation) isEpochFinal() bool {
 func (s *simulation) noticeRecovery() {
 	c := s.cluster
 	// A master notices only after a while that its disk works, and may be replaced meanwhile.
-	if !c.troubled || !s.onMaster() || !c.isWhole() || time.Since(c.diskFault) < recoveryTime {
+	if !c.troubled || s.mayBeFull || !s.onMaster() || !c.isWhole() || time.Since(c.diskFault) < recoveryTime {
 		return
 	}
 	if c.seamless {
@@ -350,13 +350,16 @@ func callOn(conn *client.Conn, timeout time.Duration) caller {
 	}
 }
 
-// rejoin ends all faults, and waits until the cluster is whole.
+// rejoin ends all faults, and waits until the cluster is whole. Full disks need consumers for that.
 func (s *simulation) rejoin(step) {
 	c := s.cluster
 	if c == nil {
 		return
 	}
 	s.endFaults()
+	if s.mayBeFull {
+		s.catchUp(nil)
+	}
 	began := time.Now()
 	for pause := 10 * time.Millisecond; ; pause = min(2*pause, 500*time.Millisecond) {
 		if !s.onMaster() {

@@ -276,7 +276,7 @@ func (s *simulation) freeDisks() {
 func (s *simulation) armNode(st step) {
 	s.beginTrouble(false)
 	n := s.cluster.nodeNamed(st.text("node"))
-	t := &trap{path: st.text("path"), how: killed}
+	t := newTrap(st, killed)
 	if n == s.cluster.wiped && st.text("how") == string(powerCut) {
 		t.how = powerCut
 		s.cluster.unpowered = n

@@ -177,7 +177,7 @@ func (s *simulation) isOwed(m *sent, group string) bool {
 	} else if d != nil && d.isKept {
 		return true
 	}
-	return m.isPlaced() && m.never == "" && (!m.waived || s.isKeptFor(m, group)) && !s.mayBeSuperseded(m)
+	return m.isPlaced() && m.never == "" && m.isWantedBy(group) && (!m.waived || s.isKeptFor(m, group)) && !s.mayBeSuperseded(m)
 }
 
 // mayBeSuperseded reports whether a later message of a compaction topic may have the key of m.
@@ -188,22 +188,38 @@ func (s *simulation) mayBeSuperseded(m *sent) bool {
 	})
 }
 
-// consume reads up to count messages from each queue of a topic, as a push consumer does.
+// consume reads up to count messages from each queue of a topic, as a push consumer does. With
+// fail, its listener fails them all; see failDelivery.
 func (s *simulation) consume(st step) {
 	s.up()
 	if t := s.topic(st); t != nil {
+		if st.has("fail") {
+			s.readLogBegin() // to count the send-backs of moved messages
+		}
 		for queue := range t.queues {
-			s.consumeQueue(t, queue, st.number("count"))
+			s.consumeQueue(t, queue, st)
 		}
 	}
 }
 
 // consumeQueue reports whether it has moved the group's offset.
-func (s *simulation) consumeQueue(t *topic, queue, count int) (moved bool) {
+func (s *simulation) consumeQueue(t *topic, queue int, st step) (moved bool) {
+	t.noteConsumer(pullGroup)
+	if t.filter != "" {
+		defer s.joinWithFilter(t)()
+	}
 	var consumed []*delivery
-	moved, committed := s.pullAndCommit(t.name, queue, count, func(r record) {
+	moved, committed := s.pullAndCommit(t.name, queue, st.number("count"), cmp.Or(t.filter, "*"), func(r record) bool {
+		if st.has("fail") {
+			m := s.identify(t, r, "group "+pullGroup)
+			s.found(m, r)
+			if !s.failDelivery(m, st) {
+				return false
+			}
+		}
 		_, d := s.receive(t, pullGroup, r)
 		consumed = append(consumed, d)
+		return true
 	})
 	if committed && !slices.ContainsFunc(t.committed, func(c firstCommit) bool { return c.queue == queue }) {
 		t.committed = append(t.committed, firstCommit{queue, time.Now()})
@@ -221,8 +237,8 @@ func (s *simulation) consumeQueue(t *topic, queue, count int) (moved bool) {
 }
 
 // pullAndCommit passes the messages from the group's offset on to consume, and commits the offset
-// after them.
-func (s *simulation) pullAndCommit(topic string, queue, count int, consume func(record)) (moved, committed bool) {
+// after them. If consume returns false, the group stays at that message.
+func (s *simulation) pullAndCommit(topic string, queue, count int, tags string, consume func(record) bool) (moved, committed bool) {
 	r := s.call(wire.RequestQueryConsumerOffset,
 		&wire.QueryConsumerOffsetRequestHeader{ConsumerGroup: pullGroup, Topic: topic, QueueID: int32(queue)}, nil)
 	var from int64
@@ -233,14 +249,15 @@ func (s *simulation) pullAndCommit(topic string, queue, count int, consume func(
 	default:
 		return false, false
 	}
-	got, ok := s.pull(pullGroup, topic, queue, from, count, "*")
+	got, ok := s.pull(pullGroup, topic, queue, from, count, tags)
 	if !ok {
 		return false, false
 	}
 	for _, r := range got.records {
 		// A batch record is returned whole. A light queue returns the offsets of the parent topics.
-		if r.offset >= from || r.topic != topic {
-			consume(r)
+		if isNew := r.offset >= from || r.topic != topic; isNew && !consume(r) {
+			got.next = r.offset
+			break
 		}
 	}
 	r = s.call(wire.RequestUpdateConsumerOffset,
@@ -275,6 +292,7 @@ func (s *simulation) pop(st step) {
 }
 
 func (s *simulation) popTopic(t *topic, group string, count int, invisible time.Duration) (popped []*handle) {
+	t.noteConsumer(group)
 	if s.receivesOverGRPC[group] {
 		return s.receiveOverGRPC(t, group, count, invisible)
 	}
@@ -437,7 +455,7 @@ func (s *simulation) drain() {
 func (s *simulation) groupsOf(t *topic) (groups []string) {
 	for _, group := range []string{pullGroup, popGroup, fifoGroup} {
 		used := slices.ContainsFunc(s.messages, func(m *sent) bool { return m.deliveries[group] != nil })
-		if used && (t.name != retryTopic || group == pullGroup) {
+		if used && t.name != deadLetterTopic && (t.name != retryTopic || group == pullGroup) {
 			groups = append(groups, group)
 		}
 	}
@@ -448,7 +466,7 @@ func (s *simulation) groupsOf(t *topic) (groups []string) {
 func (s *simulation) consumeAll(t *topic, group string) (progress bool) {
 	if group == pullGroup {
 		for queue := range t.queues {
-			progress = s.consumeQueue(t, queue, 32) || progress
+			progress = s.consumeQueue(t, queue, step{"consume", "count=32"}) || progress
 		}
 		return progress
 	}

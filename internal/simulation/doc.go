@@ -95,6 +95,31 @@
 // A run of seeds ends with how often each rare step of rare_test.go has taken effect. Two or more
 // swarm seeds of each theme fail if they leave out a rare step.
 //
+// # Small disks
+//
+// The step disk lets another program take the space, and give it back. With capacity in the first
+// step, the disk has so many KiB instead, and the broker's own files fill it. No step enlarges that
+// disk, so these seeds check progress as well as safety:
+//
+//	broker features=delay capacity=1536
+//	create topic=A
+//	create topic=N
+//	consume topic=A count=1
+//	arm how=powercut in=cleaner).move after=3
+//	flood topics=N,N,A size=3500 percent=130
+//	consume topic=A count=32 fail=yes level=2
+//	catchup
+//
+// A flood sends until the disk stays full. Consumers lag, or fail their messages, which become
+// retries and dead letters. Processes end within a move, a sweep or the deletion of a log file. In
+// a catch-up the consumers work again, and no operator helps. Within 200 s each group must have all
+// that is due for it, and the broker must have accepted an eighth of its disk in new messages. A
+// stream that follows is mostly not owed, and none of its sends may be rejected.
+//
+// Some messages stay owed during a catch-up: dead letters, open transactions, long delays, and the
+// rare tag of a group that is away. That group's other messages must not hold the disk, and neither
+// must a topic from which a group has unsubscribed. Every fourth seed has three nodes.
+//
 // # Clusters
 //
 // A script that begins with "cluster" runs three nodes. Each is the serve command with the settings
@@ -185,8 +210,9 @@
 // a view is overwritten at its release. A client that gets such bytes finds its message changed.
 //
 // Unless cleanFileForciblyEnable is true, an active group gets every message that it is owed, even
-// if the message's file was allowed to go. The only exception is an expired message whose loss the
-// broker lists; see owed_test.go.
+// if the message's file was allowed to go. Until then the message is found by its offset, its key
+// and its id: after a crash, on each replica, and in a store that was restored from a backup. The
+// only exception is an expired message whose loss the broker lists; see owed_test.go.
 //
 // A line in peregrine.losses fails "peregrine health". So no node may have such a line, unless the
 // run has filled a disk or has removed the files of the timers; see losses_test.go.
@@ -236,6 +262,8 @@
 //	grpc_test.go                       the same requests over gRPC
 //	model_test.go, allowances_test.go  what time, retention and crashes may do to a message
 //	owed_test.go                       what retention must keep for a group; groups that lag
+//	smalldisk_, generatesmalldisk_test.go   disks that the broker fills; the check of progress
+//	backup_test.go                     a backup that replaces the disk
 //	produce_, consume_, admin_, light_, lite_, faults_test.go   the steps
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks

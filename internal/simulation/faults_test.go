@@ -154,9 +154,10 @@ func (s *simulation) endProcess(st step) {
 }
 
 // arm makes the process end, as how says, after a number of further changes to the disk. With
-// path, only the files whose paths contain that text count.
+// path, only the files whose paths contain that text count. With in, only the changes count that
+// come from a function whose name contains that text.
 func (s *simulation) arm(st step) {
-	s.node.armed.Store(&trap{path: st.text("path"), how: ending(st.text("how"))})
+	s.node.armed.Store(newTrap(st, ending(st.text("how"))))
 	s.node.countdown.Store(int64(st.number("after")))
 	s.tick()
 }
@@ -237,7 +238,7 @@ func (s *simulation) lose(st step) {
 		if st.has("flip") {
 			s.flipBit(path.Join(root, name), st.number("flip"))
 		} else {
-			s.remove(path.Join(root, name))
+			removeAll(s.node.disk, path.Join(root, name))
 		}
 	}
 	s.damaged = true
@@ -269,11 +270,10 @@ func (s *simulation) flipBit(name string, bit int) {
 	_ = sysio.AtomicWriteFile(s.node.disk, name, data, false) // a full disk keeps the file as it was
 }
 
-func (s *simulation) remove(name string) {
-	disk := s.node.disk
+func removeAll(disk *faultfs.FS, name string) {
 	entries, _ := disk.ReadDir(name)
 	for _, e := range entries {
-		s.remove(path.Join(name, e.Name))
+		removeAll(disk, path.Join(name, e.Name))
 	}
 	_ = disk.Remove(name) // it need not exist
 	_ = disk.SyncDir(path.Dir(name))

@@ -191,13 +191,28 @@ func (n *node) evict(p *process, e faultfs.Event) {
 // isCalledBy reports whether the name of a function on the stack contains name.
 func isCalledBy(name string) bool {
 	var stack [24]uintptr
-	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
-	for frame, more := frames.Next(); more; frame, more = frames.Next() {
-		if strings.Contains(frame.Function, name) {
-			return true
-		}
+	callers := stack[:runtime.Callers(2, stack[:])]
+	return slices.ContainsFunc(callers, func(pc uintptr) bool { return strings.Contains(functionNames.at(pc), name) })
+}
+
+// nameCache saves the lookups of functions, which would take half of a run that reads many files.
+type nameCache struct {
+	mu    sync.Mutex
+	names map[uintptr]string
+}
+
+var functionNames = nameCache{names: map[uintptr]string{}}
+
+func (c *nameCache) at(pc uintptr) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	name, isKnown := c.names[pc]
+	if !isKnown {
+		frame, _ := runtime.CallersFrames([]uintptr{pc}).Next()
+		name = frame.Function
+		c.names[pc] = name
 	}
-	return false
+	return name
 }
 
 func (n *node) announceSave(path string) {

@@ -165,7 +165,10 @@ func (s *simulation) takeLight(name, group string, count int, ack bool) (progres
 		}
 	}
 	if group == pullGroup {
-		progress, _ = s.pullAndCommit(lightPrefix+name, 0, count, receive)
+		progress, _ = s.pullAndCommit(lightPrefix+name, 0, count, "*", func(r record) bool {
+			receive(r)
+			return true
+		})
 		return progress
 	}
 

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"math"
@@ -34,9 +35,21 @@ func (s *simulation) isFoundByPosition(m *sent) bool {
 	return m.isPlaced() && m.whyGone(s.conditions(), outOfLog) == nil && !s.mayBeSuperseded(m) && time.Since(s.started) > 0
 }
 
+// mustBeFound reports whether the lookups must find a message that a pull has returned. They find
+// the messages that retention has moved too.
+func (s *simulation) mustBeFound(m *sent) bool {
+	return s.isFoundByPosition(m) || s.keptInQueueFor(m) != ""
+}
+
 func (s *simulation) queryKey(m *sent) []record {
-	r := s.call(wire.RequestQueryMessage, &wire.QueryMessageRequestHeader{Topic: m.topic.name, Key: m.id, MaxNum: 32,
-		EndTimestamp: math.MaxInt64, UniqueKeyQuery: new(true)}, nil)
+	h := &wire.QueryMessageRequestHeader{Topic: m.topic.name, Key: m.id, MaxNum: 32, EndTimestamp: math.MaxInt64, UniqueKeyQuery: new(true)}
+	r := s.call(wire.RequestQueryMessage, h, nil)
+	// docs/reference/tiering.md: "If the remark says that it ended at a limit, give a time range."
+	if r.code != noResponse && bytes.Contains(r.Remark, []byte("ended at a limit")) {
+		h.BeginTimestamp = int64(m.stored)
+		h.EndTimestamp = int64(m.stored)
+		r = s.call(wire.RequestQueryMessage, h, nil)
+	}
 	if !r.ok() {
 		return nil
 	}
@@ -62,7 +75,7 @@ func (s *simulation) lookUpKey(m *sent, served bool) (complaint string) {
 	case len(found) > 0 && !served && m.isPlaced() && m.topic.kind != compaction:
 		return fmt.Sprintf("a query by key returns %v, which a pull does not", m)
 	case len(found) > 0 || !served: // the query has missed nothing
-	case m.at.After(s.indexed) && s.isFoundByPosition(m) && !s.conditions().mayReject:
+	case m.at.After(s.indexed) && s.mustBeFound(m) && !s.conditions().mayReject:
 		return s.unlessTierFails("a query by key does not find %v, which a pull returns", m)
 	}
 	return ""
@@ -80,7 +93,7 @@ func (s *simulation) lookUpPosition(m *sent, served bool) (complaint string) {
 	switch {
 	case found && !served && m.topic.kind != compaction && !mayBeMovedForLight:
 		return fmt.Sprintf("a query by id returns %v, which a pull does not", m)
-	case !found && served && (s.isFoundByPosition(m) || s.keptInQueueFor(m) != ""):
+	case !found && served && s.mustBeFound(m):
 		return s.unlessTierFails("a query by id does not find %v", m)
 	}
 	return ""

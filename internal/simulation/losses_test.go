@@ -20,6 +20,9 @@ func (s *simulation) checkLosses(last step) {
 	for _, n := range s.nodes() {
 		// Log files that expire while the tier is switched off leave a real gap in the tier.
 		mayHaveGap := slices.Contains(n.settings, switches["tier"][0])
+		// docs/internals/retention.md: "A slave's disk limit does not wait for its master's
+		// upload."
+		mayHaveGap = mayHaveGap || (s.cluster != nil && s.hasSmallDisk())
 		// Only peregrine.state tells that a corrupt range of the log is a record that a power cut
 		// has torn. Without that file, the broker must assume that the disk is at fault.
 		mayHaveCorruptRange := s.lostState && n.mayBeTorn.Load()

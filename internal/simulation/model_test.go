@@ -92,6 +92,9 @@ type topic struct {
 	byID       map[string]*sent
 	committed  []firstCommit
 	claims     []*claim
+	consumers  map[string]bool // the groups that have tried to consume it, and have not unsubscribed
+	filter     string          // the only tag that the group that pulls wants, or ""
+	filteredAt time.Time       // its first pull with that filter, unless a crash may have undone that
 	idempotent bool
 	liteGroups map[string]*liteGroup // nil unless it is a parent of lite topics
 }

@@ -98,6 +98,7 @@ type node struct {
 	settings []string // key=value; later ones win
 	cfg      *config.Config
 	disk     *faultfs.FS
+	capacity int64    // of disk
 	process  *process // nil while no broker runs
 
 	clockOffset time.Duration // from the clock of the clients
@@ -119,6 +120,7 @@ type node struct {
 	// The process crashes at the start of the disk operation that counts countdown to 0.
 	countdown atomic.Int64
 	armed     atomic.Pointer[trap]
+	sprung    []*trap // each is added before its process counts as dead
 	// awaitedSave is set while a step waits for a file to be synced.
 	awaitedSave atomic.Pointer[stallWatch]
 }
@@ -126,7 +128,16 @@ type node struct {
 // trap says which disk operations count towards a crash, and how that ends the process.
 type trap struct {
 	path string // a part of theirs
+	in   string // a part of the name of a function that has led to them
 	how  ending
+}
+
+func newTrap(st step, how ending) *trap {
+	return &trap{path: st.text("path"), in: st.text("in"), how: how}
+}
+
+func (t *trap) counts(e faultfs.Event) bool {
+	return t != nil && !e.Done && e.Op&changesDisk != 0 && strings.Contains(e.Path, t.path) && (t.in == "" || isCalledBy(t.in))
 }
 
 // random is a seeded source that any goroutine may use.
@@ -215,18 +226,23 @@ func (n *node) set(name string, on bool) {
 func (n *node) replaceDisk() {
 	n.raftLog = raft.NewInmemStore()
 	n.raftSnapshots = raft.NewInmemSnapshotStore()
-	n.disk = faultfs.New()
-	n.disk.AllowMoves()
-	n.disk.SetClock(n.now)
-	n.disk.SetCapacity(diskBytes, 0)
+	n.disk = n.newDisk()
+}
+
+func (n *node) newDisk() *faultfs.FS {
+	disk := faultfs.New()
+	disk.AllowMoves()
+	disk.SetClock(n.now)
+	disk.SetCapacity(n.capacity, 0)
+	return disk
 }
 
 // fillDisk lets other files take so much that percent of the disk is used. From 200 on, they also
 // take whatever the broker frees.
 func (n *node) fillDisk(percent int) {
-	n.disk.SetCapacity(diskBytes, 0)
+	n.disk.SetCapacity(n.capacity, 0)
 	ours, _ := n.disk.DiskUsage("/")
-	n.disk.SetCapacity(diskBytes, min(max(diskBytes*int64(percent)/100-ours.Used, 0), diskBytes))
+	n.disk.SetCapacity(n.capacity, min(max(n.capacity*int64(percent)/100-ours.Used, 0), n.capacity))
 }
 
 func (n *node) hasInLog(text string, synced bool) bool {
@@ -243,8 +259,8 @@ func (n *node) watchDisk(p *process) {
 	p.disk.Observe(func(e faultfs.Event) {
 		n.delayDisk(p, e)
 		t := n.armed.Load()
-		counts := t != nil && !e.Done && e.Op&changesDisk != 0 && strings.Contains(e.Path, t.path)
-		if counts && !p.dead.Load() && n.countdown.Add(-1) == 0 {
+		if n.countdown.Load() > 0 && t.counts(e) && !p.dead.Load() && n.countdown.Add(-1) == 0 {
+			n.sprung = append(n.sprung, t)
 			n.crash(p, t.how)
 		}
 	})

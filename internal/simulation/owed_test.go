@@ -9,6 +9,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/store/datadir"
+	"peregrine/wire"
 )
 
 // Unless cleanFileForciblyEnable is true, retention takes no message from an active group in
@@ -41,6 +42,47 @@ func (s *simulation) noteClaim(t *topic, group string, queue int) {
 	}
 }
 
+func (t *topic) noteConsumer(group string) {
+	if t.consumers == nil {
+		t.consumers = map[string]bool{}
+	}
+	t.consumers[group] = true
+}
+
+func (m *sent) isWantedBy(group string) bool {
+	return group != pullGroup || m.topic.filter == "" || m.tag == m.topic.filter
+}
+
+// joinWithFilter makes the client a member of the group that pulls, since the broker saves only the
+// filters of members. The member leaves after its pull.
+func (s *simulation) joinWithFilter(t *topic) (leave func()) {
+	subscription := wire.SubscriptionData{Topic: t.name, ExpressionType: "TAG", SubString: t.filter, SubVersion: 1}
+	member := wire.ConsumerData{GroupName: pullGroup, ConsumeType: wire.ConsumePassively, MessageModel: "CLUSTERING",
+		SubscriptionDataSet: []wire.SubscriptionData{subscription}}
+	heartbeat := wire.HeartbeatData{ClientID: clientID, ConsumerDataSet: []wire.ConsumerData{member}}
+	joined := s.call(wire.RequestHeartBeat, nil, wire.EncodeBody(&heartbeat))
+	return func() {
+		left := s.call(wire.RequestUnregisterClient, &wire.UnregisterClientRequestHeader{ClientID: clientID, ConsumerGroup: pullGroup}, nil)
+		if joined.ok() && left.ok() && !s.isTroubled() && len(t.committed) > 0 && t.filteredAt.IsZero() {
+			t.filteredAt = time.Now()
+		}
+	}
+}
+
+// hasSavedFilter reports whether the broker must know the filter of the group that pulls t, even
+// after a restart. It looks at the filters every 10 s.
+func (o *model) hasSavedFilter(t *topic) bool {
+	return t.filter != "" && !t.filteredAt.IsZero() && o.saved.covers(t.filteredAt.Add(10*time.Second))
+}
+
+// forgetClaimsOf is for a group that unsubscribes from a topic.
+func (o *model) forgetClaimsOf(t *topic, group string) {
+	t.claims = slices.DeleteFunc(t.claims, func(c *claim) bool { return c.group == group })
+	for _, m := range t.messages {
+		delete(m.owedTo, group)
+	}
+}
+
 // forgetClaims is for the loss of the offsets, after which the broker knows of no group.
 func (o *model) forgetClaims() {
 	for _, m := range o.messages {
@@ -54,6 +96,9 @@ func (o *model) forgetClaims() {
 func (o *model) forgetUnsavedClaims() {
 	for _, m := range o.messages {
 		m.topic.claims = slices.DeleteFunc(m.topic.claims, func(c *claim) bool { return !o.saved.covers(c.first) })
+		if !o.hasSavedFilter(m.topic) {
+			m.topic.filteredAt = time.Time{}
+		}
 	}
 }
 
@@ -70,7 +115,7 @@ func (o *model) updateOwed(m *sent, c conditions) {
 		// In the first days of a run, the first commit alone keeps a group active.
 		isSaved := o.saved.covers(claim.since) || o.saved.covers(claim.first) && !o.lowestWall.reached(o.wallMax, activeHours)
 		switch {
-		case claim.queue != m.queue:
+		case claim.queue != m.queue || !m.isWantedBy(claim.group):
 		case !isCovered || !isServed || claim.active.reached(o.wall, activeHours) || isDone:
 			delete(m.owedTo, claim.group)
 		case !m.waived && isSaved && (d == nil || o.saved.covers(d.changed)):

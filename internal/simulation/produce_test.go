@@ -15,11 +15,14 @@ import (
 	"peregrine/wire/client"
 )
 
-const producerGroup = "producers"
+const (
+	producerGroup = "producers"
+	clientID      = "producer" // of the script's own client
+)
 
 // send takes topic, queue, key and size, and at most one of count (a batch), level, timer and half.
-// light names light queues, lite a lite topic, and repeat makes several sends. With grpc, there are
-// no levels.
+// tag replaces the usual tag, light names light queues, lite a lite topic, and repeat makes
+// several sends. With grpc, there are no levels.
 func (s *simulation) send(st step) {
 	for range max(st.number("repeat"), 1) {
 		s.up()
@@ -51,6 +54,7 @@ func (s *simulation) newMessage(t *topic, st step) *sent {
 	id := fmt.Sprint("m", len(s.messages))
 	m := &sent{id: id, key: cmp.Or(st.text("key"), "k1"), tag: fmt.Sprint("t", len(s.messages)%2), topic: t,
 		queue: st.number("queue") % t.queues}
+	m.tag = cmp.Or(st.text("tag"), m.tag)
 	m.body = append([]byte(id+" "), bytes.Repeat([]byte{byte('a' + len(s.messages)%26)}, st.number("size"))...)
 	m.overGRPC = s.overGRPC(st) && !st.has("level")
 	m.unlocated = m.overGRPC
@@ -228,7 +232,7 @@ func (s *simulation) refused(m *sent, r response) {
 	if !m.isRetry() {
 		m.never = fmt.Sprint("its send got code ", r.code)
 	}
-	if m.topic.name != retryTopic && !s.conditions().mayReject {
+	if !isMadeBySendBack(m.topic.name) && !s.conditions().mayReject {
 		s.fail("rejected send", "%v got code %d, %s", m, r.code, r.Remark)
 	}
 }
@@ -271,27 +275,43 @@ func (s *simulation) sendBack(st step) {
 	if failed == nil {
 		return
 	}
-	m := &sent{id: failed.id, key: failed.key, tag: failed.tag, body: failed.body, topic: retries, pending: s.delayed(st.number("level"))}
+	r := s.sendCopyBack(failed, retries, st.number("level"))
+	if r.ok() {
+		return
+	}
+	s.readLogBegin()
+	if s.outOfLog(failed) && s.conditions().tierMayFail {
+		return // the broker may not have noticed yet that the tier is back
+	}
+	if retries.byID[failed.id].never != "" && !s.conditions().mayReject && s.conn != nil && s.isFoundByPosition(failed) {
+		s.fail("rejected retry", "the send-back of %v got code %d", failed, r.code)
+	}
+}
+
+// sendCopyBack makes a send-back, which puts a copy of a message into a topic. A negative level
+// asks for a dead letter.
+func (s *simulation) sendCopyBack(failed *sent, to *topic, level int) response {
+	m := &sent{id: failed.id, key: failed.key, tag: failed.tag, body: failed.body, topic: to, pending: &pending{kind: delays}}
+	if level > 0 {
+		m.pending = s.delayed(level)
+	}
 	if failed.pending != nil {
 		m.features = failed.pending.kind
 	}
 	s.add(m)
 	s.trace.printf("  %v", failed)
 	r := s.call(wire.RequestConsumerSendMsgBack, &wire.ConsumerSendMsgBackRequestHeader{Offset: failed.position, Group: pullGroup,
-		DelayLevel: int32(st.number("level")), OriginMsgID: failed.id, OriginTopic: failed.topic.name}, nil)
+		DelayLevel: int32(level), OriginMsgID: failed.id, OriginTopic: failed.topic.name}, nil)
 	if r.ok() {
 		m.doubt = nil
-		return
+	} else {
+		s.refused(m, r)
 	}
-	s.refused(m, r)
-	s.readLogBegin()
-	if s.outOfLog(failed) && s.conditions().tierMayFail {
-		return // the broker may not have noticed yet that the tier is back
-	}
-	if m.never != "" && !s.conditions().mayReject && s.conn != nil && s.isFoundByPosition(failed) {
-		s.fail("rejected retry", "the send-back of %v got code %d", failed, r.code)
-	}
+	return r
 }
+
+// isMadeBySendBack reports whether a topic does not exist until the first send-back needs it.
+func isMadeBySendBack(topic string) bool { return topic == retryTopic || topic == deadLetterTopic }
 
 // recall cancels a timer.
 func (s *simulation) recall(st step) {
@@ -440,7 +460,6 @@ func (s *simulation) produceAs(group string) {
 }
 
 func (s *simulation) announceProducer() {
-	const clientID = "producer"
 	heartbeat := wire.HeartbeatData{ClientID: clientID}
 	for _, group := range s.producerGroups {
 		heartbeat.ProducerDataSet = append(heartbeat.ProducerDataSet, wire.ProducerData{GroupName: group})

@@ -18,6 +18,7 @@ var (
 	quickSeeds          = []uint64{4, 5, 6, 11, 19, 28, 30}
 	quickClusterSeeds   = []uint64{8}
 	quickSwarmSeeds     = []uint64{1, 6} // redeliveries, and retries that move
+	quickSmallDiskSeeds = []uint64{8}
 	quickClusterScripts = []string{"cluster-changes-before-stop", "cluster-lite-parent-that-a-new-replica-lacks",
 		"cluster-second-broker-name", "cluster-setting-through-a-slave", "cluster-slave-whose-master-is-silent",
 		"cluster-slave-with-a-narrow-link", "cluster-snapshot-from-the-only-copy-after-a-kill", "popped-copies-and-a-failover"}

@@ -28,6 +28,44 @@ const (
 	returnsAfterRemoval   = "returns of a broker name that the controllers had removed"
 )
 
+// These rare steps need a small disk.
+const (
+	filledDisks       = "floods that have filled a disk until sends stayed rejected"
+	rejectedSendBacks = "send-backs that a full disk has rejected"
+	movedSendBacks    = "send-backs of messages that had left the log"
+	unsubscriptions   = "unsubscriptions of a group from a topic"
+	restoredBackups   = "backups that were restored"
+)
+
+// These are parts of the names of the functions of retention in which a crash can be armed.
+const (
+	movePlace     = "cleaner).move"
+	deletionPlace = "cleaner).deleteLogFile"
+	sweepPlace    = "cleaner).sweep"
+)
+
+var crashesInRetention = map[string]string{
+	movePlace:     "crashes during a move of owed messages",
+	deletionPlace: "crashes during the deletion of a log file",
+	sweepPlace:    "crashes during a sweep of moved messages",
+}
+
+func (s *simulation) countCrashesInRetention() {
+	for _, n := range s.nodes() {
+		for _, t := range n.sprung {
+			if name, isKnown := crashesInRetention[t.in]; isKnown {
+				s.outcome.Counts[name]++
+			}
+		}
+	}
+}
+
+// smallDiskSteps returns the rare steps that only some of the seeds with a small disk reach.
+func smallDiskSteps() []string {
+	names := []string{rejectedSendBacks, movedSendBacks, unsubscriptions, restoredBackups}
+	return append(names, slices.Sorted(maps.Values(crashesInRetention))...)
+}
+
 // checkWindow is a place between two steps of a round of transaction checks, at which the round
 // does not hold the lock of the ledger. A producer can end its transaction there.
 type checkWindow struct {

@@ -31,6 +31,7 @@ var (
 	seedCount        = flag.Uint64("simulation.seeds", unlessRacing(60, 8), "the number of seeds with a lone broker")
 	clusterSeedCount = flag.Uint64("simulation.clusters", unlessRacing(8, 1), "the number of seeds with three nodes")
 	swarmSeedCount   = flag.Uint64("simulation.swarms", unlessRacing(12, 3), "the number of seeds that concentrate on one theme")
+	smallDiskCount   = flag.Uint64("simulation.smalldisks", unlessRacing(3, 1), "the number of seeds in which the broker fills its disk")
 	duration         = flag.Duration("simulation.time", 0, "run seeds for this long, however many that are")
 	failures         = flag.Int("simulation.failures", 1, "stop after this many failures")
 	shrinkTime       = flag.Duration("simulation.shrink", time.Minute, "how long to shrink each failure")
@@ -287,6 +288,21 @@ func TestSwarmSeeds(t *testing.T) {
 	for _, name := range rareSteps() {
 		if total.counts[name] == 0 {
 			t.Errorf("%d seeds had no %s; the themes in swarm_test.go no longer reach that step", total.seeds, name)
+		}
+	}
+}
+
+func TestSmallDiskSeeds(t *testing.T) {
+	t.Parallel()
+	total := runSeeds(t, "smalldisk-", generateSmallDisk, *smallDiskCount, quickSmallDiskSeeds)
+	// Nearly every seed reaches the first two steps. A few seeds can miss the others by chance.
+	wanted := []string{filledDisks, keptCount}
+	if total.seeds >= 20 {
+		wanted = append(wanted, smallDiskSteps()...)
+	}
+	for _, name := range wanted {
+		if total.counts[name] == 0 && !t.Failed() {
+			t.Errorf("%d seeds had no %s; generateSmallDisk no longer reaches that step", total.seeds, name)
 		}
 	}
 }

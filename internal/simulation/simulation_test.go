@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -36,7 +37,8 @@ type simulation struct {
 	collectedAt    uint64    // see collectGarbage
 	firstFootprint footprint // of a lone broker, before the applications have used it
 
-	diskUsed     int // percent
+	diskUsed     int  // percent
+	mayBeFull    bool // a small disk, from a flood until the next catch-up
 	tierFails    bool
 	throttled    bool      // quotas may be set
 	syncFails    bool      // the running process may exit for that reason
@@ -91,6 +93,9 @@ func (s *simulation) reportViolation() {
 	case violation:
 		s.outcome.Kind = v.kind
 		s.outcome.Failure = v.text
+		if s.hasSmallDisk() {
+			s.traceDisks()
+		}
 		s.abort()
 	default:
 		panic(v)
@@ -109,6 +114,8 @@ var steps = map[string]func(*simulation, step){
 
 	"create": (*simulation).create, "alter": (*simulation).alter, "delete": (*simulation).delete,
 	"deletelight": (*simulation).deleteLight, "clean": (*simulation).clean, "set": (*simulation).set, "reset": (*simulation).reset,
+	"unsubscribe": (*simulation).unsubscribe, "flood": (*simulation).flood, "stream": (*simulation).stream,
+	"catchup": (*simulation).catchUp,
 
 	"wait": (*simulation).waitStep, "downtime": (*simulation).downtime, "clock": (*simulation).stepClock,
 	"disk": (*simulation).fillDisk, "failsync": (*simulation).failSync, "failio": (*simulation).failIO,
@@ -118,7 +125,7 @@ var steps = map[string]func(*simulation, step){
 
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,
 	"arm": (*simulation).arm, "switch": (*simulation).switchFeature, "lose": (*simulation).lose,
-	"verify": (*simulation).verify, "repair": (*simulation).repair, "restore": (*simulation).restore,
+	"verify": (*simulation).verify, "repair": (*simulation).repair, "restore": (*simulation).restore, "backup": (*simulation).restoreBackup,
 	"mistake": (*simulation).mistake, "corrupt": (*simulation).corrupt, "migrate": (*simulation).migrate,
 }
 
@@ -182,6 +189,9 @@ func newSimulation(setup step, w io.Writer, o *outcome) *simulation {
 	s.model = model{names: map[string]*topicName{}, levelDue: map[int]wall{}, lights: map[string]*lightQueue{},
 		byID: map[string]*sent{}, settings: map[string]*setting{}, locks: map[int]queueLock{}, now: time.Now()}
 	s.name(retryTopic).current = &topic{topicName: s.name(retryTopic), queues: 1, byID: map[string]*sent{}}
+	if s.hasSmallDisk() {
+		s.addDeadLetters()
+	}
 	s.history = s.newHistory()
 	return s
 }
@@ -199,11 +209,12 @@ func (s *simulation) newHistory() *history {
 }
 
 // setupArguments are those of a script's first step that are not keys of broker.conf.
-var setupArguments = []string{"seed", "features", "latency", "yield", "shrink", "skew", "dropall", "objects"}
+var setupArguments = []string{"seed", "features", "latency", "yield", "shrink", "skew", "dropall", "objects", "capacity"}
 
 // setUp gives a node an empty disk, and the configuration of a script's first step.
 func (n *node) setUp(base []string, setup step) {
 	n.dropsAll = setup.has("dropall")
+	n.capacity = cmp.Or(int64(setup.number("capacity"))<<10, diskBytes)
 	n.replaceDisk()
 	settings := append(base, "messageIndexEnable=true", "messageDelayLevel=1s 5s 30s 10m 2h")
 	for _, name := range setup.list("features") {
@@ -284,6 +295,12 @@ func (s *simulation) finish() {
 		s.run(step{"throttle"})
 	}
 	s.finishApps()
+	if s.hasSmallDisk() {
+		// The deliveries of the next hours may fill the disk again, so consumers must be at work.
+		s.run(step{"clock", "by=3h"})
+		s.run(step{"catchup"})
+		s.rejoin(nil)
+	}
 	s.run(step{"clock", "by=" + millis(int64(s.wallMax-s.wall)).String()})
 	s.run(step{"audit"})
 	s.drain()
@@ -323,6 +340,7 @@ func (s *simulation) wasOn(name string) bool {
 func (s *simulation) countInsisted() {
 	maps.Copy(s.outcome.Counts, s.history.counts)
 	maps.Copy(s.outcome.Counts, s.trace.movedRetries())
+	s.countCrashesInRetention()
 	s.outcome.Counts[coldPops] = int(s.node.latency.coldPops.Load())
 	for name, n := range s.history.allowed {
 		s.outcome.Allowed[name] += n
@@ -356,13 +374,17 @@ func (s *simulation) conditions() conditions {
 		c.cutShort = true
 		c.mayReject = true
 	}
+	if s.hasSmallDisk() {
+		c.diskUsed = max(c.diskUsed, smallDiskUsed)
+		c.mayReject = c.mayReject || s.mayBeFull
+	}
 	if s.cluster != nil {
 		// Some node may always be at work, but only in a whole cluster is that work sure to last.
 		c.running = true
 		c.cutShort = s.cluster.troubled
 		c.mayReject = s.isTroubled()
 		for _, n := range s.cluster.nodes {
-			c.fullestNode = max(c.fullestNode, n.diskUsed)
+			c.fullestNode = max(c.fullestNode, n.diskUsed, c.diskUsed)
 		}
 	}
 	return c
@@ -550,6 +572,8 @@ type trace struct {
 	out     io.Writer
 	bug     string
 	corrupt bool // a recovery has skipped a part of the log
+	// diskFull means that a broker has reported a full disk; see takeDiskFull.
+	diskFull bool
 	// slowSlave is the IP address of the last slave that a master has found slow, and setSize the
 	// size of the last SyncStateSet that a master has proposed with success.
 	slowSlave string
@@ -584,6 +608,7 @@ func (t *trace) Write(line []byte) (int, error) {
 		t.handingOver.Store(true)
 	}
 	t.corrupt = t.corrupt || strings.Contains(text, "skipping corrupt log range") || strings.Contains(text, "plan fill")
+	t.diskFull = t.diskFull || strings.Contains(text, diskFullText)
 	if match := slowSlaveLine.FindStringSubmatch(text); match != nil {
 		t.slowSlave = match[1]
 	}
@@ -606,6 +631,15 @@ func (t *trace) loggedBug() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.bug
+}
+
+// takeDiskFull reports whether a broker has found its disk full since the last call.
+func (t *trace) takeDiskFull() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	wasFull := t.diskFull
+	t.diskFull = false
+	return wasFull
 }
 
 func (t *trace) sawCorruption() bool {

@@ -1,0 +1,67 @@
+package simulation
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"peregrine/store/backup"
+	"peregrine/wire"
+)
+
+// restoreBackup takes a backup of a lone broker, loses its disk, and restores the backup to a new
+// disk of the same size. For the model that is a kill, since no client works in between.
+func (s *simulation) restoreBackup(step) {
+	const dir = "/backup"
+	if s.cluster != nil || s.tierUsed { // a restored broker needs a copy of its tier
+		return
+	}
+	s.node.countdown.Store(0)
+	s.up()
+	disk := s.node.newDisk()
+	disk.SetCapacity(diskBytes, 0) // while it holds the backup too
+	_, err := backup.Save(context.Background(), backup.Options{FS: disk, Dir: dir, Broker: brokerName, Master: backupSource{s},
+		Progress: func(int64, int64) {}, Warn: func(err error) { s.trace.printf("  %v", err) }})
+	if err != nil {
+		s.fail("failed backup", "%v", err)
+	}
+	s.down(killed)
+	if _, err := backup.Restore(context.Background(), disk, s.node.cfg, dir, func(int64, int64) {}); err != nil {
+		s.fail("failed restore", "%v", err)
+	}
+	s.node.disk = disk
+	removeAll(disk, dir)
+	s.node.fillDisk(s.diskUsed)
+	s.mayRestartLights()
+	s.outcome.Counts[restoredBackups]++
+}
+
+// backupSource implements backup.Replica. Its reads may be concurrent, so each has a connection of
+// its own, except for the parts of a snapshot, which belong to one connection.
+type backupSource struct{ s *simulation }
+
+func (b backupSource) String() string { return b.s.node.name }
+
+func (b backupSource) ReadLog(_ context.Context, offset int64, n int) (backup.Extent, []byte, error) {
+	var h wire.ReadLogResponseHeader
+	r := b.s.ask(b.s.node.addr(), wire.RequestReadLog, &wire.ReadLogRequestHeader{Offset: offset, MaxBytes: int32(n)}, nil)
+	data, err := bodyOf(r, &h)
+	return backup.Extent(h), data, err
+}
+
+func (b backupSource) ReadSnapshot(_ context.Context, sequence int64) (data []byte, isLast bool, err error) {
+	var h wire.GetSnapshotResponseHeader
+	data, err = bodyOf(b.s.call(wire.RequestGetBackupSnapshot, &wire.GetSnapshotRequestHeader{Sequence: sequence}, nil), &h)
+	return data, h.Last, err
+}
+
+// bodyOf decodes the header of a successful response, and returns a copy of its body.
+func bodyOf(r response, header any) ([]byte, error) {
+	if r.code == noResponse {
+		return nil, errors.New("the broker does not respond")
+	}
+	if !r.ok() {
+		return nil, fmt.Errorf("code %d, %s", r.code, r.Remark)
+	}
+	return append([]byte(nil), r.Body...), wire.DecodeHeader(r.Command, header)
+}
