@@ -244,7 +244,7 @@ func (s *Service) DeadLetter(group, topic string, h Handle) (rejection *wire.Err
 	if h.isLite() {
 		attempt = s.deadLetterLite
 	}
-	// Each attempt begins anew, because the delivery can end during the wait, which holds no lock.
+	// The wait holds no lock, so each attempt must look for the delivery again.
 	err := store.AwaitFor(s.o.Offsets.OwnerOf(group, topic), func() (readErr error) {
 		rejection, readErr = attempt(group, topic, h)
 		return readErr
