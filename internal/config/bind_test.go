@@ -30,7 +30,7 @@ func TestBrokerListensOnLoopbackUnlessSomethingAsksForMore(t *testing.T) {
 		{args: "-n 127.0.0.1:9876", want: all},
 		{args: "--hosts mq0,mq1,mq2 --advertise mq1", want: all},
 		{args: "peregrine.trustedNetworks=203.0.113.0/24", want: all},
-		{env: "NAMESRV_ADDR=10.0.0.9:9876", want: all},
+		{conf: string(packaged), env: "NAMESRV_ADDR=10.0.0.9:9876", want: all},
 		{env: "PEREGRINE_ADVERTISE=127.0.0.1", want: all},
 		{env: "PEREGRINE_LAYOUT=archive", want: all},
 		{env: "PEREGRINE_LAYOUT=image", want: all},

@@ -86,6 +86,7 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 	if l.report.ProxyFile != "" {
 		l.readProxyFile(l.report.ProxyFile, readFile)
 	}
+	l.ignoreClientsVariable(env)
 	l.readBrokerVariables(env)
 	lockTTL := l.readJavaProperties(env)
 	l.readTLSFile(readFile)
@@ -111,6 +112,17 @@ func (l *loader) load(args Arguments, env func(string) string, readFile func(str
 		return nil, l.report, errors.Join(l.errs...)
 	}
 	return c, l.report, nil
+}
+
+// ignoreClientsVariable keeps a throw-away broker out of a real cluster. An administrator's shell
+// often has NAMESRV_ADDR for the commands, and a broker that registers there takes real messages.
+func (l *loader) ignoreClientsVariable(env func(string) string) {
+	s := l.settings["namesrvAddr"]
+	isBare := l.report.File == "" && env(LayoutEnv) == "" && !l.isProxy
+	if isBare && s.Origin.Name == namesrvEnv {
+		delete(l.settings, s.Key)
+		l.warn(s, "is ignored by a broker without a configuration file; pass -n to register with these name servers")
+	}
 }
 
 // Getenv is os.Getenv for Load. Like the JVM, it finds the home directory even if HOME is unset, as

@@ -144,6 +144,34 @@ func TestEveryFlagHasAVariable(t *testing.T) {
 	equal(t, "variable", FlagSpecs[3].variable(), "PEREGRINE_PRINT_IMPORTANT")
 }
 
+func TestOnlyABareBrokerIgnoresNamesrvEnv(t *testing.T) {
+	const production = "10.9.9.9:9876"
+	for _, c := range []struct{ args, layout, file, want string }{
+		{},
+		{args: "--store data"},
+		{args: "--dev"},
+		{args: "-c f", file: "namesrvAddr="},
+		{args: "-c f", want: production},
+		{args: "-n " + production, want: production},
+		{layout: LayoutArchive, want: production},
+		{layout: LayoutImage, want: production},
+	} {
+		env := func(name string) string {
+			return map[string]string{"NAMESRV_ADDR": production, LayoutEnv: c.layout}[name]
+		}
+		loaded, _, err := Cmdline.Load(strings.Fields(c.args), env, func(path string) ([]byte, error) {
+			if path != "f" {
+				return nil, fs.ErrNotExist
+			}
+			return []byte(c.file), nil
+		})
+		if err != nil {
+			t.Fatal(c, err)
+		}
+		equal(t, fmt.Sprint("namesrvAddr with ", c), loaded.NamesrvAddr, c.want)
+	}
+}
+
 func TestFileOverridesNamesrvEnv(t *testing.T) {
 	env := func(name string) string {
 		if name == "NAMESRV_ADDR" {
