@@ -29,6 +29,7 @@ func (n *Node) trustNetworks() (stop func()) {
 	for _, addr := range own {
 		listed.Prefixes = append(listed.Prefixes, netip.PrefixFrom(addr, addr.BitLen()))
 	}
+	listed.Prefixes = append(listed.Prefixes, bridgeNetworks()...)
 	networks := &allowlist.Networks{Listed: []*allowlist.List{listed, &n.haAllow}, Logger: n.logger}
 	n.security.Networks = networks
 	n.advertised = &advertisedAddresses{networks: networks, loops: loop.NewGroup(context.Background())}

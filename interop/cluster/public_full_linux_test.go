@@ -206,6 +206,23 @@ func TestLocalNameIsPublicOnlyIfItResolvesToAPublicAddress(t *testing.T) {
 	}
 }
 
+// A compose file may give its network a public range.
+func TestNeighbourIsTrustedOnAContainersBridgeButNotOnAnUplink(t *testing.T) {
+	m := newTwoMachines(t)
+	for i, machine := range []interop.Machine{m.server, m.peer} {
+		m.ok(machine, fmt.Sprintf(`ip link add uplink link eth0 type macvlan mode bridge; ip link set uplink up
+			ip addr add 192.0.2.%[1]d/24 dev uplink; ip addr add 2001:db8:1::%[1]d/64 dev uplink nodad`, i+1))
+	}
+	_, log := m.run(m.server, "env PEREGRINE_LAYOUT=image $P namesrv")
+	m.awaitLine(log, "ready: ")
+	for _, host := range publicHosts {
+		m.ok(m.peer, "$P mqadmin topicList -n "+host+":9876")
+	}
+	for _, host := range []string{"192.0.2.1", "[2001:db8:1::1]"} {
+		m.fails("$P mqadmin topicList -n "+host+":9876", trustedKey)
+	}
+}
+
 // Many guides set up a cloud machine like this: a name server without a file, and a broker that
 // has the machine's public address both in brokerIP1 and in namesrvAddr.
 func TestCloudMachineLetsPublicClientsOnlyProduceAndConsume(t *testing.T) {
