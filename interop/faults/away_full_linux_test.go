@@ -17,7 +17,7 @@ import (
 // reader.
 func TestGroupsThatAreAwayLoseNothing(t *testing.T) {
 	t.Parallel()
-	programs(t)
+	buildApplications(t)
 	interop.JVMStart.Lock()
 	defer interop.JVMStart.Unlock()
 	const backlog = 20

@@ -93,7 +93,7 @@ var cells = []cell{
 
 func TestCells(t *testing.T) {
 	t.Parallel()
-	programs(t)
+	buildApplications(t)
 	for _, c := range cells {
 		t.Run(c.String(), func(t *testing.T) {
 			t.Parallel()
@@ -113,7 +113,7 @@ func TestCells(t *testing.T) {
 func TestConsumersThatStartAtASlaveSkipNothing(t *testing.T) {
 	interop.PeregrineOnly(t) // Apache's proxy does not serve the Go and C++ clients
 	t.Parallel()
-	programs(t)
+	buildApplications(t)
 	clients := []client{java4, java5, goV2, cpp}
 	for i := range clients {
 		clients[i].address = strings.Replace(clients[i].address, "%s:9876", "mq1:8080", 1)

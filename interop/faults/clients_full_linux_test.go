@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -64,52 +63,11 @@ var (
 	tlsClients = slices.Concat([]client{java4, java5}, advisedClients)
 )
 
-var built struct {
-	sync.Mutex
-	programs map[string][]string
-}
-
-// programs builds the applications once, and returns their commands.
-func programs(t *testing.T) map[string][]string {
-	built.Lock()
-	defer built.Unlock()
-	if built.programs != nil {
-		return built.programs
+// buildApplications builds every application in advance, so that no build stalls a running test.
+func buildApplications(t *testing.T) {
+	for _, c := range usualClients {
+		interop.Application(t, c.program)
 	}
-	tools := interop.Tools
-	must := func(result string, err error) string {
-		interop.Must(t, err)
-		return result
-	}
-	python := func(dir, module string) []string {
-		venv := interop.VenvPython(filepath.Dir(must(tools.InstallPython(dir, module))))
-		// The own resolver of Python's gRPC takes only one line of /etc/hosts for a name.
-		return []string{"env", "GRPC_DNS_RESOLVER=native", venv, filepath.Join(tools.Root, "python", "faults.py")}
-	}
-	goClient := filepath.Join(interop.SuiteDir, "go-client")
-	interop.Must(t, interop.RunProgram(tools.Root, "go", "build", "-C", "go", "-modfile", "released.mod", "-o", goClient, "./faults"))
-	built.programs = map[string][]string{
-		"java4":       compileJava(t, "RemotingApplication", must(tools.ClientClassPath("4.9.8"))),
-		"java5":       compileJava(t, "RemotingApplication", must(tools.ClientClassPath(interop.ApacheVersion))),
-		"go":          {goClient},
-		"cpp":         python("python", "rocketmq.client"),
-		"grpc-java":   compileJava(t, "GrpcApplication", must(tools.SDKClassPath())),
-		"grpc-go":     {must(tools.BuildGo("sdk/go/faults", interop.SuiteDir))},
-		"grpc-node":   {"node", filepath.Join(filepath.Dir(must(tools.InstallNode("sdk/node"))), "faults.js")},
-		"grpc-python": python("sdk/python", "rocketmq"),
-	}
-	return built.programs
-}
-
-func compileJava(t *testing.T, class, classPath string) (command []string) {
-	classes, err := os.MkdirTemp(interop.SuiteDir, "classes")
-	interop.Must(t, err)
-	sources := filepath.Join(interop.Tools.Root, "java", "faults")
-	interop.Must(t, interop.RunProgram(sources, "javac", "-proc:none", "-d", classes, "-cp", classPath, "Application.java", class+".java"))
-	// The JVM and gRPC each cache a name for 30 s. With both caches, the SDK can dial a former
-	// address for a whole minute, in which no broker hears from it.
-	java := []string{"java", "-Dsun.net.inetaddr.ttl=1", "-Duser.home=.", "-cp", classes + ":" + classPath}
-	return slices.Concat(java, interop.ShortLivedJVM("256m"), []string{class})
 }
 
 // application is the running application of a client; see the package comment.
@@ -146,7 +104,7 @@ func (c *cluster) startApplication(of client) *application {
 		fmt.Fprintf(events, "%s %s\n", time.Now().Format(time.TimeOnly), line)
 	}
 	launcher := slices.Concat(limitCPU(c.t, of), c.launcher(c.clients, "clients"), c.asApplication())
-	line := slices.Concat(launcher, programs(c.t)[of.program], []string{address})
+	line := slices.Concat(launcher, interop.Application(c.t, of.program), []string{address})
 	p.Process, err = interop.StartProcess(of.name, filepath.Join(p.Dir, "client.log"), interop.Command(p.Dir, line[0], line[1:]...), record)
 	interop.Must(c.t, err)
 	c.t.Cleanup(p.Process.Kill)

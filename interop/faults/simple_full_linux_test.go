@@ -15,7 +15,7 @@ import (
 // which no consumer waits, since they have all just got a message from the other.
 func TestSimpleConsumersNeedNoWaitToReachAnotherBroker(t *testing.T) {
 	t.Parallel()
-	programs(t)
+	buildApplications(t)
 	const queuesOfEachBroker, rounds = 8, 8
 	const wait = 20 * time.Second // of the applications
 	c, applications := startSimpleConsumers(t, queuesOfEachBroker)
