@@ -4,6 +4,8 @@ package faults
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -12,9 +14,9 @@ import (
 	wireclient "peregrine/wire/client"
 )
 
-// Each client's group is away while its backlog expires. It must get the whole backlog, and what
-// the client then commits must let the log go, although the applications send to a topic without a
-// reader.
+// Each client's group is away while its backlog expires. Retention moves the backlog and deletes
+// the log file. The group must get the whole backlog, and what the clients then commit must free
+// the moved messages, although the applications send to a topic without a reader.
 func TestGroupsThatAreAwayLoseNothing(t *testing.T) {
 	t.Parallel()
 	buildApplications(t)
@@ -57,19 +59,30 @@ func TestGroupsThatAreAwayLoseNothing(t *testing.T) {
 		send("unordered", n, make([]byte, 3<<20))
 	}
 
+	interop.Await(t, "the deletion of the log", func() error { return interop.Unless(c.expireLog() != "0", "it is still held") })
 	for _, of := range usualClients {
 		interop.Await(t, "the warning of health", func() error {
 			c.expireLog()
 			out, _ := c.command("health", "--max-disk", "100")
 			return interop.Unless(strings.Contains(out, "_weekend_away holds"), "%s", out)
 		})
-		if begin := c.expireLog(); begin != "0" {
-			t.Fatalf("the log begins at %s while %s is away, want 0", begin, of.name)
+		if !c.hasMovedMessages() {
+			t.Fatalf("the broker keeps no moved messages while %s is away", of.name)
 		}
 		consume(of, queues, backlog)
 	}
-	interop.Await(t, "the deletion of the log", func() error { return interop.Unless(c.expireLog() != "0", "it is still held") })
+	interop.Await(t, "the deletion of the moved messages", func() error {
+		c.expireLog()
+		return interop.Unless(!c.hasMovedMessages(), "they are still kept")
+	})
 	c.awaitHealth()
+}
+
+// hasMovedMessages reports whether the first node keeps messages outside its log.
+func (c *cluster) hasMovedMessages() bool {
+	files, err := os.ReadDir(filepath.Join(c.nodes[0].Store(), "peregrine.moved"))
+	interop.Must(c.t, err)
+	return len(files) > 0
 }
 
 // expireLog asks the first node to delete its expired log files, and returns where its log begins.
