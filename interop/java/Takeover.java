@@ -13,7 +13,7 @@ import org.apache.rocketmq.common.message.MessageQueue;
  * Continues where a group has stopped. The arguments are the name server, the group, the topic, and
  * for each queue the group's offset and the queue's end. It sends one message to each queue, and
  * fails unless the group then gets exactly the messages from its offsets on. The property
- * "from" replaces its ConsumeFromWhere.
+ * "from" replaces its ConsumeFromWhere. With the property "commit", the group commits all that it has got.
  */
 public class Takeover {
     public static void main(String[] arguments) {
@@ -48,6 +48,7 @@ public class Takeover {
         consumer.setNamesrvAddr(nameServer);
         consumer.setMqClientApiTimeout(60_000);
         consumer.setConsumeFromWhere(ConsumeFromWhere.valueOf(System.getProperty("from", "CONSUME_FROM_FIRST_OFFSET")));
+        consumer.setAwaitTerminationMillisWhenShutdown(60_000);
         consumer.subscribe(topic, "*");
         consumer.registerMessageListener((MessageListenerConcurrently) (list, context) -> {
             list.forEach(m -> seen.add(m.getQueueId() + ":" + m.getQueueOffset()));
@@ -59,6 +60,9 @@ public class Takeover {
         }
         if (!seen.equals(want)) {
             throw new AssertionError("got " + seen.size() + " messages, want " + want.size());
+        }
+        if (Boolean.getBoolean("commit")) {
+            consumer.shutdown();
         }
     }
 }
