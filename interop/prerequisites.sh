@@ -85,6 +85,7 @@ for suite; do
 		;;
 	filesystems)
 		need_root
+		need_java
 		need_programs mount losetup:mount mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs fsfreeze:util-linux setpriv:util-linux ip:iproute2 \
 			taskset:util-linux chrt:util-linux bash
 		need_kernel_file_systems ext4 xfs

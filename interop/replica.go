@@ -243,7 +243,9 @@ func (r *Replica) VerifyStore() {
 	r.T.Helper()
 	args := []string{"dump", "--verify", "--store", r.Store()}
 	for _, key := range []string{"mappedFileSizeCommitLog", "maxHashSlotNum", "maxIndexNum"} {
-		args = append(args, key+"="+r.Conf[key])
+		if value, isSet := r.Conf[key]; isSet {
+			args = append(args, key+"="+value)
+		}
 	}
 	if out, err := Command(r.Dir, r.Binary, args...).CombinedOutput(); err != nil {
 		r.T.Errorf("%v: dump --verify: %v\n%s", r, err, out)

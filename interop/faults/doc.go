@@ -22,10 +22,20 @@
 // start a simple consumer with a wait of 20 s. If it ends with "_producer", they start a further
 // producer. A topic whose name begins with FIFO, DELAY or TRANSACTION gets messages of that type.
 //
+// The application of the Java Remoting clients also has the consumers that the suite "filesystems"
+// needs. Its push consumer of an unordered topic fails every message while the working directory
+// has a file named "failing". The end of NAME selects the other consumers:
+//
+//	_rejecting    a push consumer that makes a dead letter of every message
+//	_simple       a lite pull consumer that assigns itself all queues and has autoCommit=false
+//	_last_simple  the same, but it commits the offset of its last message instead of the next offset
+//	_rare_simple  a lite pull consumer that subscribes to the tag "rare"
+//
 // The body of a producer's message number N is "PID/N", and its message group is "g" with N modulo
 // 8. At the end of a cell, the test looks in the queues for every send that was acknowledged.
 //
 // The application prints each interop.Event as a line of JSON. The field "s" is NAME or "producer",
 // and "at" is the time. The kinds are "started", "sent" and "got" with the body in "id", and
-// "retry" with the "error" of a start, a send or a receive.
+// "retry" with the "error" of a start, a send or a receive. The Java applications leave out the
+// spaces at the end of a body, so that a test can pad its messages.
 package faults

@@ -34,15 +34,20 @@ type volume struct {
 // newVolume mounts an empty file system of the given type at dir until the test ends.
 func newVolume(t *testing.T, fileSystem, dir string) *volume {
 	t.Helper()
+	return newVolumeOfSize(t, fileSystem, dir, volumeBytes)
+}
+
+func newVolumeOfSize(t *testing.T, fileSystem, dir string, bytes int64) *volume {
+	t.Helper()
 	interop.RequireRoot(t)
 	interop.Must(t, os.MkdirAll(dir, 0o755))
 	v := &volume{t: t, dir: dir}
 	if fileSystem == "tmpfs" {
-		interop.Must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprint("size=", volumeBytes)))
+		interop.Must(t, syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprint("size=", bytes)))
 	} else {
 		v.image = filepath.Join(t.TempDir(), "image")
 		interop.Must(t, os.WriteFile(v.image, nil, 0o600))
-		interop.Must(t, os.Truncate(v.image, volumeBytes))
+		interop.Must(t, os.Truncate(v.image, bytes))
 		v.run("mkfs."+fileSystem, "-q", v.image)
 		v.mount()
 	}

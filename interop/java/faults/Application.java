@@ -20,10 +20,8 @@ abstract class Application {
 
     abstract void startConsumer(String group, String topic) throws Exception;
 
-    /** Starts a simple consumer, and returns the step that receives and acknowledges once. */
-    Step startSimpleConsumer(String group, String topic) throws Exception {
-        throw new UnsupportedOperationException("only the gRPC SDK has simple consumers");
-    }
+    /** Starts a consumer that the application polls, and returns the step that polls once. */
+    abstract Step startSimpleConsumer(String group, String topic) throws Exception;
 
     final void run() {
         startUntilItWorks("producer", () -> produce("producer", "sends"));
@@ -92,7 +90,7 @@ abstract class Application {
     }
 
     static void got(String group, String body) {
-        emit(group, "got", ",\"id\":\"" + body + "\"");
+        emit(group, "got", ",\"id\":\"" + body.stripTrailing() + "\"");
     }
 
     private static void emit(String name, String kind, String more) {
