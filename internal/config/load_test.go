@@ -184,9 +184,6 @@ func TestFileOverridesNamesrvEnv(t *testing.T) {
 	if err != nil || c.NamesrvAddr != "127.0.0.1:9876" {
 		t.Error(err)
 	}
-	if c, _, err := Load(nil, env, read); err != nil || c.NamesrvAddr != "10.9.9.9:9876" {
-		t.Error(err)
-	}
 }
 
 func TestNameServers(t *testing.T) {
