@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"peregrine/admin"
+	"peregrine/internal/config"
 	"peregrine/internal/plural"
 )
 
@@ -82,7 +83,7 @@ func (d *addition) warnOfOtherSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, key := range messageKeys {
+	for _, key := range config.KeysWith(config.MessageKey) {
 		if d.settings[key] != oldSettings[key] {
 			d.note("warning: %s has %s=%s, but %s has %s; make them agree, or the queues of one topic will behave differently",
 				d.name, key, d.settings[key], old.Name, oldSettings[key])

@@ -17,16 +17,6 @@ import (
 	"peregrine/internal/config"
 )
 
-// replicaKeys must be the same on all replicas. Otherwise one cannot follow, or as the master it
-// deletes, refuses or exposes messages that the lone broker did not. It is read-only.
-var replicaKeys = slices.Concat([]string{"brokerClusterName", "brokerName", "mappedFileSizeCommitLog"}, messageKeys,
-	[]string{"enableLmq", "authenticationEnabled", "authorizationEnabled", "tls.server.mode", "peregrine.tier"})
-
-// messageKeys decide which messages a broker accepts, and how long and how safely it keeps them. It
-// is read-only.
-var messageKeys = []string{"maxMessageSize", "messageDelayLevel", "fileReservedTime", "cleanFileForciblyEnable", "flushDiskType",
-	"timerWheelEnable"}
-
 // growth is one run of "cluster grow".
 type growth struct {
 	procedure
@@ -149,7 +139,7 @@ func (g *growth) nextStep(ctx context.Context) error {
 		return err
 	}
 	for _, node := range g.nodes {
-		if err := node.checkAgrees(lone.Server, running, replicaKeys...); err != nil {
+		if err := node.checkAgrees(lone.Server, running, config.KeysWith(config.ReplicaKey)...); err != nil {
 			return err
 		}
 	}
@@ -259,7 +249,7 @@ func (g *growth) checkEmpty(ctx context.Context, node plannedNode) error {
 		return admin.Refusef("%s runs as a broker of its own, without enableControllerMode; "+
 			"stop it, and start it with %s and an empty store", node.Addr, node.path)
 	}
-	if err := node.checkAgrees(node.Server, running, replicaKeys...); err != nil {
+	if err := node.checkAgrees(node.Server, running, config.KeysWith(config.ReplicaKey)...); err != nil {
 		return err
 	}
 	end, err := g.logEnd(ctx, node.Server)

@@ -12,25 +12,25 @@ import (
 // AccessConfig holds the keys of authentication and authorization (AuthConfig). None of them is
 // reloadable, so that no request can weaken them.
 type AccessConfig struct {
-	AclEnable             bool `key:"aclEnable" default:"false" guard:"yes" important:"yes" doc:"ACL 1.0: enforce the accounts of plain_acl.yml"`
-	AuthenticationEnabled bool `key:"authenticationEnabled" default:"false" guard:"yes" doc:"ACL 2.0: require a user's signature on every request"`
-	AuthorizationEnabled  bool `key:"authorizationEnabled" default:"false" guard:"yes" doc:"ACL 2.0: enforce the users' policies; requires authenticationEnabled"`
+	AclEnable             bool `key:"aclEnable" default:"false" guard:"yes" important:"yes" traits:"network|namesrv|proxy" doc:"ACL 1.0: enforce the accounts of plain_acl.yml"`
+	AuthenticationEnabled bool `key:"authenticationEnabled" default:"false" guard:"yes" traits:"network|namesrv|proxy|replica" doc:"ACL 2.0: require a user's signature on every request"`
+	AuthorizationEnabled  bool `key:"authorizationEnabled" default:"false" guard:"yes" traits:"namesrv|proxy|replica" doc:"ACL 2.0: enforce the users' policies; requires authenticationEnabled"`
 
-	InitAuthenticationUser               string `key:"initAuthenticationUser" default:"" doc:"JSON with username and password of a Super user that the broker creates if it is missing"`
-	InnerClientAuthenticationCredentials string `key:"innerClientAuthenticationCredentials" default:"" doc:"JSON with accessKey and secretKey that sign the broker's own requests; also a Super user"`
+	InitAuthenticationUser               string `key:"initAuthenticationUser" default:"" traits:"namesrv|proxy" doc:"JSON with username and password of a Super user that the broker creates if it is missing"`
+	InnerClientAuthenticationCredentials string `key:"innerClientAuthenticationCredentials" default:"" traits:"namesrv|proxy" doc:"JSON with accessKey and secretKey that sign the broker's own requests; also a Super user"`
 
-	AuthenticationWhitelist string `key:"authenticationWhitelist" default:"" doc:"comma-separated request codes and gRPC request types that need no signature"`
-	AuthorizationWhitelist  string `key:"authorizationWhitelist" default:"" doc:"comma-separated request codes and gRPC request types that need no policy"`
+	AuthenticationWhitelist string `key:"authenticationWhitelist" default:"" traits:"namesrv|proxy" doc:"comma-separated request codes and gRPC request types that need no signature"`
+	AuthorizationWhitelist  string `key:"authorizationWhitelist" default:"" traits:"namesrv|proxy" doc:"comma-separated request codes and gRPC request types that need no policy"`
 
-	TrustedNetworks string `key:"peregrine.trustedNetworks" default:"" doc:"public addresses, CIDR ranges and hosts that are served like private ones, although there is no access control"`
+	TrustedNetworks string `key:"peregrine.trustedNetworks" default:"" traits:"network|namesrv|proxy" doc:"public addresses, CIDR ranges and hosts that are served like private ones, although there is no access control"`
 
 	GRPCDateWindowSeconds int64 `key:"peregrine.grpcDateWindowSeconds" default:"54000" range:"1..100000000000" unit:"s" doc:"ACL: how far a gRPC call's signed date may be from the broker's clock"`
 
 	RepliesNeedUser bool `key:"peregrine.repliesNeedUser" default:"false" doc:"request-reply: only the user who asked gets the reply; default true with ACL, unless apachePeers is set"`
 
 	MigrateAuthFromV1Enabled bool   `key:"migrateAuthFromV1Enabled" default:"false" doc:"at startup, import the accounts of plain_acl.yml as ACL 2.0 users, unless they exist"`
-	RocketmqHome             string `key:"rocketmqHome" default:"" doc:"directory with conf/plain_acl.yml; default: ROCKETMQ_HOME"`
-	AclFile                  string `key:"peregrine.aclFile" default:"" doc:"path of plain_acl.yml; default: in rocketmqHome's conf, or else next to broker.conf"`
+	RocketmqHome             string `key:"rocketmqHome" default:"" traits:"namesrv|proxy" doc:"directory with conf/plain_acl.yml; default: ROCKETMQ_HOME"`
+	AclFile                  string `key:"peregrine.aclFile" default:"" traits:"namesrv|proxy" doc:"path of plain_acl.yml; default: in rocketmqHome's conf, or else next to broker.conf"`
 
 	AuthenticationProvider         string `key:"authenticationProvider" default:"" doc:"empty or Apache's DefaultAuthenticationProvider"`
 	AuthenticationMetadataProvider string `key:"authenticationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthenticationMetadataProvider, or that of its proxy"`
@@ -38,12 +38,6 @@ type AccessConfig struct {
 	AuthorizationProvider          string `key:"authorizationProvider" default:"" doc:"empty or Apache's DefaultAuthorizationProvider"`
 	AuthorizationMetadataProvider  string `key:"authorizationMetadataProvider" default:"" doc:"empty or Apache's LocalAuthorizationMetadataProvider, or that of its proxy"`
 	AuthorizationStrategy          string `key:"authorizationStrategy" default:"" doc:"empty or one of Apache's two strategies; every request is checked"`
-}
-
-// accessKeys are the keys of AccessConfig that also apply to a standalone name server.
-var accessKeys = []string{
-	"aclEnable", "authenticationEnabled", "authorizationEnabled", "initAuthenticationUser", "innerClientAuthenticationCredentials",
-	"authenticationWhitelist", "authorizationWhitelist", "rocketmqHome", "peregrine.aclFile", "peregrine.trustedNetworks",
 }
 
 // Authenticates reports whether requests must be signed.

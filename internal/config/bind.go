@@ -4,17 +4,9 @@ import (
 	"slices"
 )
 
-// networkKeys show that the operator expects clients or nodes on other machines.
-var networkKeys = []string{
-	"brokerIP1", "brokerIP2", "peregrine.advertise", "peregrine.grpcAdvertise", "remotingAccessAddr", HostsKey, "namesrvAddr",
-	"fetchNamesrvAddrByAddressServer", "controllerAddr", "controllerDLegerPeers", "dLegerPeers", "haMasterAddress", "peregrine.haAllow",
-	"peregrine.forwardAllow", "peregrine.apachePeers", "peregrine.trustedProxies", "peregrine.trustedNetworks", "aclEnable",
-	"authenticationEnabled",
-}
-
 // chooseBindAddress keeps a broker on loopback unless something asks for more. A file asks for more
 // by itself, because Apache's files rely on the default of all addresses. The file of our package
-// therefore has bindAddress=auto, with which only the networkKeys count.
+// therefore has bindAddress=auto, with which only a NetworkKey counts.
 func (l *loader) chooseBindAddress(c *Config, standsInForApache bool) {
 	isBroker := !l.isProxy && l.namesrv == nil
 	hasFile := l.report.File != "" || l.report.ProxyFile != ""
@@ -31,7 +23,7 @@ func (l *loader) chooseBindAddress(c *Config, standsInForApache bool) {
 		return s.Value != "" && switchValue(s.Value) != "false"
 	}
 	c.BindAddress = "127.0.0.1"
-	if !c.Dev && (!isBroker || slices.ContainsFunc(networkKeys, asksForMore)) {
+	if !c.Dev && (!isBroker || slices.ContainsFunc(KeysWith(NetworkKey), asksForMore)) {
 		c.BindAddress = "0.0.0.0"
 	}
 }

@@ -2,13 +2,13 @@ package config
 
 // BrokerConfig holds the applicable keys of Apache RocketMQ's BrokerConfig and BrokerIdentity.
 type BrokerConfig struct {
-	BrokerClusterName string `key:"brokerClusterName" default:"DefaultCluster" important:"yes" doc:"cluster this broker belongs to"`
-	BrokerName        string `key:"brokerName" default:"" important:"yes" doc:"name of the broker group; empty = host name. Set it if the host name can change, as in containers"`
+	BrokerClusterName string `key:"brokerClusterName" default:"DefaultCluster" important:"yes" traits:"name|replica" doc:"cluster this broker belongs to"`
+	BrokerName        string `key:"brokerName" default:"" important:"yes" traits:"name|replica" doc:"name of the broker group; empty = host name. Set it if the host name can change, as in containers"`
 	BrokerId          int64  `key:"brokerId" default:"0" range:"-1.." important:"yes" doc:"0 for a master, above 0 for a slave; in controller mode the controller assigns it"`
-	BrokerIP1         string `key:"brokerIP1" default:"" reload:"yes" important:"yes" doc:"host advertised to clients; empty = address of the default route"`
-	BrokerIP2         string `key:"brokerIP2" default:"" doc:"host advertised to slaves; empty = brokerIP1, or the local address if brokerIP1 is on no interface"`
+	BrokerIP1         string `key:"brokerIP1" default:"" reload:"yes" important:"yes" traits:"network" doc:"host advertised to clients; empty = address of the default route"`
+	BrokerIP2         string `key:"brokerIP2" default:"" traits:"network" doc:"host advertised to slaves; empty = brokerIP1, or the local address if brokerIP1 is on no interface"`
 	BrokerPermission  int    `key:"brokerPermission" default:"6" range:"0..7" reload:"yes" doc:"what clients may do on this broker: 4 read, 2 write, 6 both, 0 nothing"`
-	NamesrvAddr       string `key:"namesrvAddr" default:"" reload:"yes" important:"yes" doc:"name servers to register with, separated by semicolons"`
+	NamesrvAddr       string `key:"namesrvAddr" default:"" reload:"yes" important:"yes" traits:"network|proxy" doc:"name servers to register with, separated by semicolons"`
 
 	AutoCreateTopicEnable              bool   `key:"autoCreateTopicEnable" default:"true" reload:"yes" important:"yes" doc:"create unknown topics on the first send"`
 	AutoCreateSubscriptionGroup        bool   `key:"autoCreateSubscriptionGroup" default:"true" reload:"yes" important:"yes" doc:"create unknown groups on first use"`
@@ -101,9 +101,9 @@ type BrokerConfig struct {
 	EnableSlaveActingMaster         bool   `key:"enableSlaveActingMaster" default:"false" only:"false" why:"acting" doc:"let a slave stand in for a failed master"`
 	EnableRemoteEscape              bool   `key:"enableRemoteEscape" default:"false" pending:"forwarding to other brokers" doc:"forward messages that this broker cannot store"`
 	ConfigManagerVersion            string `key:"configManagerVersion" default:"v1" doc:"v2 = Apache kept the tables in config/rdb; they are taken over into JSON files"`
-	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" important:"yes" doc:"without namesrvAddr, get the name servers from an address server"`
-	FetchNamesrvAddrInterval        int64  `key:"fetchNamesrvAddrInterval" default:"10000" unit:"ms" range:"100..86400000" doc:"how often the address server is asked"`
-	RmqAddressServerDomain          string `key:"rmqAddressServerDomain" default:"jmenv.tbsite.net" doc:"host of the address server, with a port unless that is 8080; also -Drocketmq.namesrv.domain"`
-	RmqAddressServerSubGroup        string `key:"rmqAddressServerSubGroup" default:"nsaddr" doc:"path on the address server after /rocketmq/; also -Drocketmq.namesrv.domain.subgroup"`
+	FetchNamesrvAddrByAddressServer bool   `key:"fetchNamesrvAddrByAddressServer" default:"false" important:"yes" traits:"network|proxy" doc:"without namesrvAddr, get the name servers from an address server"`
+	FetchNamesrvAddrInterval        int64  `key:"fetchNamesrvAddrInterval" default:"10000" unit:"ms" range:"100..86400000" traits:"proxy" doc:"how often the address server is asked"`
+	RmqAddressServerDomain          string `key:"rmqAddressServerDomain" default:"jmenv.tbsite.net" traits:"proxy" doc:"host of the address server, with a port unless that is 8080; also -Drocketmq.namesrv.domain"`
+	RmqAddressServerSubGroup        string `key:"rmqAddressServerSubGroup" default:"nsaddr" traits:"proxy" doc:"path on the address server after /rocketmq/; also -Drocketmq.namesrv.domain.subgroup"`
 	FetchNameSrvAddrByDnsLookup     bool   `key:"fetchNameSrvAddrByDnsLookup" default:"false" important:"yes" doc:"register with every IP address of the host names in namesrvAddr"`
 }

@@ -19,26 +19,26 @@ const ControllersMax = 16
 // ControllerClientConfig holds the keys with which a broker in controller mode reaches its
 // controllers.
 type ControllerClientConfig struct {
-	ControllerAddr                  string `key:"controllerAddr" default:"" doc:"all controllers, separated by semicolons; empty = those of controllerDLegerPeers"`
+	ControllerAddr                  string `key:"controllerAddr" default:"" traits:"network" doc:"all controllers, separated by semicolons; empty = those of controllerDLegerPeers"`
 	FetchControllerAddrByDnsLookup  bool   `key:"fetchControllerAddrByDnsLookup" default:"false" doc:"every address of a host name in controllerAddr is a controller"`
 	SyncControllerMetadataPeriod    int64  `key:"syncControllerMetadataPeriod" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between the DNS lookups of fetchControllerAddrByDnsLookup"`
 	SyncBrokerMetadataPeriod        int64  `key:"syncBrokerMetadataPeriod" default:"5000" unit:"ms" range:"10..3600000" doc:"interval at which the broker asks the controller for its role"`
 	BrokerHeartbeatInterval         int64  `key:"brokerHeartbeatInterval" default:"auto" unit:"ms" range:"10..600000" doc:"heartbeat interval; auto = 500 with controllerDLegerPeers, else 1000"`
 	ControllerHeartBeatTimeoutMills int64  `key:"controllerHeartBeatTimeoutMills" default:"auto" unit:"ms" range:"50..3600000" doc:"failover delay; auto = 3000 with controllerDLegerPeers, else 10000"`
 	BrokerElectionPriority          int    `key:"brokerElectionPriority" default:"2147483647" range:"-2147483648.." doc:"among replicas with equally long logs, the lowest value becomes master"`
-	StorePathBrokerIdentity         string `key:"storePathBrokerIdentity" default:"" doc:"file with the id that the controller assigned; empty = brokerIdentity in storePathRootDir"`
+	StorePathBrokerIdentity         string `key:"storePathBrokerIdentity" default:"" traits:"data" doc:"file with the id that the controller assigned; empty = brokerIdentity in storePathRootDir"`
 }
 
 // ControllerConfig holds the keys of the embedded controller. "DLeger" is Apache's spelling.
 type ControllerConfig struct {
-	EnableControllerInNamesrv bool   `key:"enableControllerInNamesrv" default:"false" doc:"run a controller in this process"`
-	ControllerDLegerGroup     string `key:"controllerDLegerGroup" default:"" doc:"name of the group of controllers; the same on all of them"`
-	ControllerDLegerPeers     string `key:"controllerDLegerPeers" default:"" doc:"all controllers of the group as ID-HOST:PORT, separated by semicolons"`
-	ControllerDLegerSelfId    string `key:"controllerDLegerSelfId" default:"" doc:"this controller's ID in controllerDLegerPeers; it listens on the port of that entry"`
-	ControllerStorePath       string `key:"controllerStorePath" default:"" doc:"the controller's directory; empty = controller in storePathRootDir, without a broker ~/DledgerController"`
-	EnableElectUncleanMaster  bool   `key:"enableElectUncleanMaster" default:"false" doc:"elect a replica outside the SyncStateSet if no member is alive, which loses messages"`
-	NotifyBrokerRoleChanged   bool   `key:"notifyBrokerRoleChanged" default:"true" doc:"tell the brokers about a new master at once"`
-	ControllerAllow           string `key:"peregrine.controllerAllow" default:"" doc:"addresses or CIDR ranges that may connect to the controller; empty = any. Nodes must still prove their identity"`
+	EnableControllerInNamesrv bool   `key:"enableControllerInNamesrv" default:"false" traits:"namesrv" doc:"run a controller in this process"`
+	ControllerDLegerGroup     string `key:"controllerDLegerGroup" default:"" traits:"name|namesrv" doc:"name of the group of controllers; the same on all of them"`
+	ControllerDLegerPeers     string `key:"controllerDLegerPeers" default:"" traits:"network|namesrv" doc:"all controllers of the group as ID-HOST:PORT, separated by semicolons"`
+	ControllerDLegerSelfId    string `key:"controllerDLegerSelfId" default:"" traits:"namesrv" doc:"this controller's ID in controllerDLegerPeers; it listens on the port of that entry"`
+	ControllerStorePath       string `key:"controllerStorePath" default:"" traits:"data|namesrv" doc:"the controller's directory; empty = controller in storePathRootDir, without a broker ~/DledgerController"`
+	EnableElectUncleanMaster  bool   `key:"enableElectUncleanMaster" default:"false" traits:"namesrv" doc:"elect a replica outside the SyncStateSet if no member is alive, which loses messages"`
+	NotifyBrokerRoleChanged   bool   `key:"notifyBrokerRoleChanged" default:"true" traits:"namesrv" doc:"tell the brokers about a new master at once"`
+	ControllerAllow           string `key:"peregrine.controllerAllow" default:"" traits:"namesrv" doc:"addresses or CIDR ranges that may connect to the controller; empty = any. Nodes must still prove their identity"`
 }
 
 // ControllerPeer is one entry of controllerDLegerPeers.

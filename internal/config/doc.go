@@ -15,6 +15,7 @@
 //	only       the supported values; others are errors, since ignoring them would be unsafe
 //	why        selects the explanation for an unsupported value
 //	guard      "yes" for a protection: a misspelled key is an error, and not just unknown
+//	traits     "A|B": further properties; see Trait
 //	pending    the unimplemented feature that the key controls; reported at startup
 //	reload     "yes" if UPDATE_BROKER_CONFIG can change it at run time
 //	important  "yes" if -m prints it

@@ -6,17 +6,17 @@ import "strings"
 // They are read from broker.conf and from rmq-proxy.json.
 type GRPCConfig struct {
 	EnableTopicMessageTypeCheck  bool  `key:"enableTopicMessageTypeCheck" default:"true" reload:"yes" doc:"gRPC sends must match the topic's message.type"`
-	GRPCMaxMessageSize           int   `key:"peregrine.grpcMaxMessageSize" default:"0" unit:"bytes" clamp:"0.." reload:"yes" doc:"the proxy's maxMessageSize, for gRPC; 0 = only the broker's"`
-	MaxUserPropertySize          int   `key:"maxUserPropertySize" default:"16384" unit:"bytes" range:"0..32767" reload:"yes" doc:"gRPC: size of the user properties, tag and keys of a message"`
-	UserPropertyMaxNum           int   `key:"userPropertyMaxNum" default:"128" range:"0..1024" doc:"gRPC: user properties of a message"`
-	MaxMessageGroupSize          int   `key:"maxMessageGroupSize" default:"64" unit:"bytes" range:"0.." reload:"yes" doc:"gRPC: a message group must be shorter than this; 0 = no limit"`
+	GRPCMaxMessageSize           int   `key:"peregrine.grpcMaxMessageSize" default:"0" unit:"bytes" clamp:"0.." reload:"yes" traits:"proxy|producer" doc:"the proxy's maxMessageSize, for gRPC; 0 = only the broker's"`
+	MaxUserPropertySize          int   `key:"maxUserPropertySize" default:"16384" unit:"bytes" range:"0..32767" reload:"yes" traits:"proxy|producer" doc:"gRPC: size of the user properties, tag and keys of a message"`
+	UserPropertyMaxNum           int   `key:"userPropertyMaxNum" default:"128" range:"0..1024" traits:"proxy|producer" doc:"gRPC: user properties of a message"`
+	MaxMessageGroupSize          int   `key:"maxMessageGroupSize" default:"64" unit:"bytes" range:"0.." reload:"yes" traits:"proxy|producer" doc:"gRPC: a message group must be shorter than this; 0 = no limit"`
 	MaxDelayTimeMills            int64 `key:"maxDelayTimeMills" default:"86400000" unit:"ms" range:"0.." reload:"yes" doc:"gRPC: longest delay, within timerMaxDelaySec; 0 = only that limit"`
 	MaxTransactionRecoverySecond int64 `key:"maxTransactionRecoverySecond" default:"3600" unit:"s" range:"0.." reload:"yes" doc:"gRPC: longest delay of a transaction's first check; 0 = no limit"`
 
-	GrpcClientProducerMaxAttempts          int   `key:"grpcClientProducerMaxAttempts" default:"3" range:"1.." reload:"yes" doc:"attempts of a gRPC producer for each send"`
-	GrpcClientProducerBackoffInitialMillis int64 `key:"grpcClientProducerBackoffInitialMillis" default:"10" unit:"ms" range:"0..31622400000" reload:"yes" doc:"a throttled gRPC producer's first pause"`
-	GrpcClientProducerBackoffMaxMillis     int64 `key:"grpcClientProducerBackoffMaxMillis" default:"1000" unit:"ms" range:"0..31622400000" reload:"yes" doc:"a throttled gRPC producer's longest pause"`
-	GrpcClientProducerBackoffMultiplier    int   `key:"grpcClientProducerBackoffMultiplier" default:"2" range:"1.." reload:"yes" doc:"factor by which a throttled gRPC producer's pauses grow"`
+	GrpcClientProducerMaxAttempts          int   `key:"grpcClientProducerMaxAttempts" default:"3" range:"1.." reload:"yes" traits:"proxy|producer" doc:"attempts of a gRPC producer for each send"`
+	GrpcClientProducerBackoffInitialMillis int64 `key:"grpcClientProducerBackoffInitialMillis" default:"10" unit:"ms" range:"0..31622400000" reload:"yes" traits:"proxy|producer" doc:"a throttled gRPC producer's first pause"`
+	GrpcClientProducerBackoffMaxMillis     int64 `key:"grpcClientProducerBackoffMaxMillis" default:"1000" unit:"ms" range:"0..31622400000" reload:"yes" traits:"proxy|producer" doc:"a throttled gRPC producer's longest pause"`
+	GrpcClientProducerBackoffMultiplier    int   `key:"grpcClientProducerBackoffMultiplier" default:"2" range:"1.." reload:"yes" traits:"proxy|producer" doc:"factor by which a throttled gRPC producer's pauses grow"`
 
 	GrpcClientConsumerMinLongPollingTimeoutMillis int64 `key:"grpcClientConsumerMinLongPollingTimeoutMillis" default:"5000" unit:"ms" range:"0..120000" reload:"yes" doc:"gRPC: shortest long poll"`
 	GrpcClientConsumerMaxLongPollingTimeoutMillis int64 `key:"grpcClientConsumerMaxLongPollingTimeoutMillis" default:"20000" unit:"ms" range:"1..120000" reload:"yes" doc:"gRPC: longest long poll"`

@@ -18,19 +18,16 @@ import (
 // may be a weaker guarantee than the line asks for. Here a line for a known key is read as it was
 // meant if it can mean only one thing. Otherwise it stops the start.
 
-// dataKeys matches the keys that say where the data is and how large its files are. Their lines are
-// read exactly as Apache RocketMQ reads them, because an existing store depends on that.
-var dataKeys = regexp.MustCompile(`(?i)store\w*path|kvConfigPath|FileSize|maxHashSlotNum|maxIndexNum|storeType|^peregrine\.tier$`)
-
-// nameKeys matches the names that a tier, the controllers and the clients' offsets record. Quotes
-// stay a part of such a name, or an upgrade would rename the broker.
-var nameKeys = regexp.MustCompile(`^broker(Cluster)?Name$|LegerGroup$`)
-
-// namesrvOwnKeys are the keys that only a standalone name server or controller has, by their type.
-var namesrvOwnKeys = map[string]string{
-	"yes/no": "deleteTopicWithBrokerRegistration enableAllTopicList enableTopicList orderMessageEnable returnOrderTopicConfigToBroker",
-	"number": "scanNotActiveBrokerInterval",
-	"text":   "kvConfigPath controllerType jRaftGroupId jRaftServerId jRaftInitConf jRaftControllerRPCAddr",
+// namesrvOwnKeys are the keys that only a standalone name server or controller has, by their kind.
+var namesrvOwnKeys = []struct {
+	names string
+	kind  Key
+}{
+	{"deleteTopicWithBrokerRegistration enableAllTopicList enableTopicList orderMessageEnable returnOrderTopicConfigToBroker",
+		Key{Type: "yes/no"}},
+	{"scanNotActiveBrokerInterval", Key{Type: "number", Min: 1, Max: 1<<31 - 1}},
+	{"controllerType jRaftGroupId jRaftServerId jRaftInitConf jRaftControllerRPCAddr", Key{Type: "text"}},
+	{"kvConfigPath", Key{Type: "text", Traits: []Trait{DataKey}}},
 }
 
 // spellings has each key that can take effect in some role, and each alias, by its lower-case name.
@@ -41,11 +38,11 @@ var spellings = sync.OnceValue(func() map[string]Key {
 	}
 	for _, a := range aliases {
 		k := keys[strings.ToLower(a.to)]
-		keys[strings.ToLower(a.from)] = Key{Name: a.from, Type: k.Type, Values: k.Values}
+		keys[strings.ToLower(a.from)] = Key{Name: a.from, Type: k.Type, Values: k.Values, Traits: k.Traits}
 	}
-	for keyType, names := range namesrvOwnKeys {
-		for name := range strings.FieldsSeq(names) {
-			keys[strings.ToLower(name)] = Key{Name: name, Type: keyType, Min: 1, Max: 1<<31 - 1}
+	for _, own := range namesrvOwnKeys {
+		for own.kind.Name = range strings.FieldsSeq(own.names) {
+			keys[strings.ToLower(own.kind.Name)] = own.kind
 		}
 	}
 	return keys
@@ -84,13 +81,13 @@ func readEntries(text []byte) (entries []entry, notes []string, err error) {
 		case swallowed != "" && isSetting:
 			return nil, nil, fmt.Errorf(`%d: the setting %s is a part of another value; give each setting its own line, `+
 				`and end no path with a single backslash, which joins two lines`, e.line, swallowed)
-		case nameKeys.MatchString(k.Name) && quoted.MatchString(value):
+		case k.Has(NameKey) && quoted.MatchString(value):
 			entries[i] = entry{k.Name, value, e.line, k.Name != e.key}
 			notes = append(notes, fmt.Sprintf("%d: the quotes are a part of %s, as in Apache, because stored data may have that name",
 				e.line, k.Name))
 		case !isKnown, k.Name == e.key && value == e.value, k.Name == e.key && value == trim(e.value) && k.Type == "text":
 			// Nothing to correct. Apache RocketMQ trims a text, but no number or switch.
-		case dataKeys.MatchString(k.Name):
+		case k.Has(DataKey):
 			notes = append(notes, fmt.Sprintf("%d: not read as %s=%s, but as Apache reads it, because stored data may depend on that",
 				e.line, k.Name, Redact(k.Name, value)))
 		default:
@@ -123,7 +120,7 @@ func (k Key) meant(value string) string {
 		after = afterText
 	}
 	value = trim(after.ReplaceAllString(wideSpaces.Replace(value), ""))
-	if !nameKeys.MatchString(k.Name) {
+	if !k.Has(NameKey) {
 		value = quoted.ReplaceAllString(value, "$1$2")
 	}
 	for _, word := range k.Values {
@@ -156,7 +153,7 @@ func (l *loader) screenUnknown(s Setting) bool {
 	switch protection := l.resemblesProtection(s); {
 	case isKnown && meant.Name == s.Key: // a key of the name server
 		return false
-	case isKnown && !dataKeys.MatchString(meant.Name):
+	case isKnown && !meant.Has(DataKey):
 		// Do not quote the key. After a full-width equals sign, the key includes the value.
 		l.errs = append(l.errs, fmt.Errorf("%s: expected %s=VALUE; type the key in this letter case, without quotes, full-width "+
 			"signs or no-break spaces", s.Origin, meant.Name))
@@ -183,12 +180,6 @@ func isOwnKey(key string) bool { return strings.HasPrefix(strings.ToLower(key), 
 // Values from any other source, and peregrine's own keys, have no such history and are checked
 // strictly.
 
-// layoutKeys decide the sizes of files. They must be read exactly as Apache RocketMQ reads them, or
-// its directory would not match its own configuration.
-var layoutKeys = []string{
-	"mappedFileSizeCommitLog", "mappedFileSizeConsumeQueue", "mappedFileSizeConsumeQueueExt", "maxHashSlotNum", "maxIndexNum",
-}
-
 func (s Setting) lenient() bool { return s.Origin.Rank == FromFile && !isOwnKey(s.Key) }
 
 // interpret returns the text to parse for a lenient setting, with a warning if that is not the text
@@ -204,11 +195,11 @@ func (k Key) interpret(s Setting) (text, warning string) {
 		return useDefault("empty")
 	case k.Type == "number" && s.Value != k.Default:
 		n, err := strconv.ParseInt(s.Value, 10, 64)
-		layout := slices.Contains(layoutKeys, k.Name)
+		layout := k.Has(LayoutKey)
 		isInRange := k.Min <= n && n <= k.Max
 		isMalformed := errors.Is(err, strconv.ErrSyntax)
 		switch {
-		case isMalformed && dataKeys.MatchString(k.Name), layout && (s.padded || n != int64(int32(n))):
+		case isMalformed && k.Has(DataKey), layout && (s.padded || n != int64(int32(n))):
 			return useDefault("expected an integer below 2147483648, with nothing behind it")
 		case isMalformed || layout || k.Name == "listenPort" || isInRange:
 			return s.Value, ""

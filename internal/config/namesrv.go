@@ -9,17 +9,6 @@ import (
 	"strings"
 )
 
-// namesrvKeys are the keys that a standalone name server shares with the broker, besides
-// those of TLSConfig.
-var namesrvKeys = slices.Concat([]string{
-	"listenPort", "bindAddress", "serverChannelMaxIdleTimeSeconds", "peregrine.http",
-	"peregrine.httpHosts", "peregrine.listingsNeedUser",
-	"peregrine.eventLoops", "peregrine.maxConnections", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.logDebug",
-	"peregrine.logFormat",
-	"enableControllerInNamesrv", "controllerDLegerGroup", "controllerDLegerPeers", "controllerDLegerSelfId", "controllerStorePath",
-	"enableElectUncleanMaster", "notifyBrokerRoleChanged", "peregrine.controllerAllow",
-}, accessKeys, nodeKeys)
-
 // NamesrvHTTP is the default address of a standalone name server's HTTP endpoints.
 const NamesrvHTTP = "127.0.0.1:9880"
 
@@ -63,12 +52,12 @@ func (l *loader) divert(name string, s Setting) bool {
 		// with this value Apache's proxy collects none either.
 		return true
 	}
-	if l.isProxy && !slices.Contains(standaloneProxyKeys, name) && !isTLSKey(name) {
+	if l.isProxy && !hasTrait(name, ProxyKey) && !isTLSKey(name) {
 		// Hide the value in the warning, because it may be a secret.
 		l.warn(s.withoutValue(), "has no effect in a proxy; the brokers decide, so set it in the broker.conf of each")
 		return true
 	}
-	if l.namesrv == nil || slices.Contains(namesrvKeys, name) || isTLSKey(name) {
+	if l.namesrv == nil || hasTrait(name, NamesrvKey) || isTLSKey(name) {
 		return false
 	}
 	value, _, err := spellings()[strings.ToLower(name)].parse(s.Value)
@@ -83,5 +72,5 @@ func (l *loader) divert(name string, s Setting) bool {
 // its own key=value lines, in sorted order.
 func (c *Config) WriteNamesrv(w io.Writer, own []byte) error {
 	lines := slices.Collect(strings.Lines(string(own)))
-	return c.writeKeys(w, lines, func(k Key) bool { return slices.Contains(namesrvKeys, k.Name) || isTLSKey(k.Name) })
+	return c.writeKeys(w, lines, func(k Key) bool { return k.Has(NamesrvKey) || isTLSKey(k.Name) })
 }

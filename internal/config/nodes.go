@@ -14,22 +14,16 @@ const ClusterSecretMin = 32
 // NodeConfig holds the keys with which the processes of a cluster recognize each other. None is
 // reloadable, but the certificate files are.
 type NodeConfig struct {
-	ClusterSecret         string `key:"peregrine.clusterSecret" default:"" guard:"yes" doc:"32 or more random characters that all nodes share, to prove that they belong to the cluster"`
-	ClusterSecretFile     string `key:"peregrine.clusterSecretFile" default:"" guard:"yes" doc:"file with the cluster secret, in place of peregrine.clusterSecret"`
-	PreviousClusterSecret string `key:"peregrine.previousClusterSecret" default:"" doc:"the old cluster secret, accepted during a change; set alone, it proves this node but does not verify peers"`
+	ClusterSecret         string `key:"peregrine.clusterSecret" default:"" guard:"yes" traits:"namesrv|proxy" doc:"32 or more random characters that all nodes share, to prove that they belong to the cluster"`
+	ClusterSecretFile     string `key:"peregrine.clusterSecretFile" default:"" guard:"yes" traits:"namesrv|proxy" doc:"file with the cluster secret, in place of peregrine.clusterSecret"`
+	PreviousClusterSecret string `key:"peregrine.previousClusterSecret" default:"" traits:"namesrv|proxy" doc:"the old cluster secret, accepted during a change; set alone, it proves this node but does not verify peers"`
 
-	NodeCertPath      string `key:"peregrine.nodeCertPath" default:"" guard:"yes" doc:"PEM certificate chain for the name peregrine-node, in place of a cluster secret"`
-	NodeKeyPath       string `key:"peregrine.nodeKeyPath" default:"" doc:"PEM key of peregrine.nodeCertPath"`
-	NodeTrustCertPath string `key:"peregrine.nodeTrustCertPath" default:"" doc:"PEM certificate authorities that sign node certificates; they must sign no other certificates"`
+	NodeCertPath      string `key:"peregrine.nodeCertPath" default:"" guard:"yes" traits:"namesrv|proxy" doc:"PEM certificate chain for the name peregrine-node, in place of a cluster secret"`
+	NodeKeyPath       string `key:"peregrine.nodeKeyPath" default:"" traits:"namesrv|proxy" doc:"PEM key of peregrine.nodeCertPath"`
+	NodeTrustCertPath string `key:"peregrine.nodeTrustCertPath" default:"" traits:"namesrv|proxy" doc:"PEM certificate authorities that sign node certificates; they must sign no other certificates"`
 
-	ApachePeers         string `key:"peregrine.apachePeers" default:"" doc:"addresses, CIDR ranges and hosts of Apache RocketMQ nodes, trusted without a secret; HOST:PORT only for outgoing calls"`
-	InnerUserForClients bool   `key:"peregrine.innerUserForClients" default:"false" doc:"let mqadmin and other clients sign as the user in innerClientAuthenticationCredentials"`
-}
-
-// nodeKeys are the keys of NodeConfig, which apply to every kind of process.
-var nodeKeys = []string{
-	"peregrine.clusterSecret", "peregrine.clusterSecretFile", "peregrine.previousClusterSecret", "peregrine.nodeCertPath",
-	"peregrine.nodeKeyPath", "peregrine.nodeTrustCertPath", "peregrine.apachePeers", "peregrine.innerUserForClients",
+	ApachePeers         string `key:"peregrine.apachePeers" default:"" traits:"network|namesrv|proxy" doc:"addresses, CIDR ranges and hosts of Apache RocketMQ nodes, trusted without a secret; HOST:PORT only for outgoing calls"`
+	InnerUserForClients bool   `key:"peregrine.innerUserForClients" default:"false" traits:"namesrv|proxy" doc:"let mqadmin and other clients sign as the user in innerClientAuthenticationCredentials"`
 }
 
 // NamesIdentity reports whether a cluster secret or a node certificate is configured.

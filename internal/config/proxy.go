@@ -205,15 +205,10 @@ type ProducerRules struct {
 	BackoffMultiplier                                int
 }
 
-// producerKeys are the keys of ProducerRules.
-var producerKeys = []string{"peregrine.grpcMaxMessageSize", "maxUserPropertySize", "userPropertyMaxNum", "maxMessageGroupSize",
-	"grpcClientProducerMaxAttempts", "grpcClientProducerBackoffInitialMillis", "grpcClientProducerBackoffMaxMillis",
-	"grpcClientProducerBackoffMultiplier"}
-
 // producerRules returns Config.ProducerRules for a separate proxy. It warns of a limit that the
 // brokers would not grant by default.
 func (l *loader) producerRules(c *Config) *ProducerRules {
-	if !slices.ContainsFunc(producerKeys, l.isSet) {
+	if !slices.ContainsFunc(KeysWith(ProducerKey), l.isSet) {
 		return nil
 	}
 	ifSet := func(key string, value int64) int64 {
@@ -269,16 +264,6 @@ const proxyPortDefault = 8080
 
 // ProxyHTTP is the default address of a standalone proxy's HTTP endpoints.
 const ProxyHTTP = "127.0.0.1:8090"
-
-// standaloneProxyKeys are the keys that a proxy shares with the broker, besides those of TLSConfig.
-var standaloneProxyKeys = slices.Concat([]string{
-	"namesrvAddr", "bindAddress", "remotingListenPort", "remotingAccessAddr", "serverChannelMaxIdleTimeSeconds", "peregrine.advertise",
-	"peregrine.grpcListen", "peregrine.http", "peregrine.eventLoops", "peregrine.maxConnections", "peregrine.outboundSoftBytes",
-	"peregrine.httpHosts", "peregrine.listingsNeedUser",
-	"peregrine.outboundHardBytes", "peregrine.trustedProxies", "peregrine.drainMs", "peregrine.graceMs", "peregrine.logDebug",
-	"peregrine.logFormat", "fetchNamesrvAddrByAddressServer", "fetchNamesrvAddrInterval", "rmqAddressServerDomain",
-	"rmqAddressServerSubGroup",
-}, accessKeys, nodeKeys, producerKeys)
 
 // LoadProxy is Load for the standalone proxy. It warns of the keys that only a broker has.
 func (args Arguments) LoadProxy(env func(string) string, readFile func(string) ([]byte, error)) (*Config, Report, error) {

@@ -18,8 +18,8 @@ type ReplicationConfig struct {
 	BrokerRole           string `key:"brokerRole" default:"ASYNC_MASTER" values:"ASYNC_MASTER|SYNC_MASTER|SLAVE" guard:"yes" important:"yes" doc:"role in a replicated group without a controller"`
 	EnableControllerMode bool   `key:"enableControllerMode" default:"false" guard:"yes" doc:"let a controller elect the master"`
 	HaListenPort         int    `key:"haListenPort" default:"0" range:"0..65535" doc:"port for slaves; 0 = listenPort+1"`
-	HaAllow              string `key:"peregrine.haAllow" default:"" doc:"addresses, CIDR ranges and hosts that may connect to the HA port; empty = any. Nodes must still prove their identity"`
-	HaMasterAddress      string `key:"haMasterAddress" default:"" doc:"host:port of the master's HA port; empty = ask the name servers"`
+	HaAllow              string `key:"peregrine.haAllow" default:"" traits:"network" doc:"addresses, CIDR ranges and hosts that may connect to the HA port; empty = any. Nodes must still prove their identity"`
+	HaMasterAddress      string `key:"haMasterAddress" default:"" traits:"network" doc:"host:port of the master's HA port; empty = ask the name servers"`
 
 	TotalReplicas        int   `key:"totalReplicas" default:"1" range:"1.." doc:"replicas of this broker name; unset = as peregrine's controller says, at least the number of controllers"`
 	InSyncReplicas       int   `key:"inSyncReplicas" default:"1" range:"1..64" doc:"copies, the master's included, that a send waits for; unset = 2 on a SYNC_MASTER that has had a slave"`
@@ -40,7 +40,7 @@ type ReplicationConfig struct {
 	AsyncLearner              bool  `key:"asyncLearner" default:"false" doc:"controller mode: replicate without ever joining the SyncStateSet"`
 	TruncateFrom              int64 `key:"peregrine.truncateFrom" default:"-1" range:"-1.." doc:"after 'cluster promote': discard the commit log from this offset, which a warning names; -1 = off"`
 
-	StorePathEpochFile string `key:"storePathEpochFile" default:"" doc:"file of the master epochs; empty = epochFileCheckpoint in storePathRootDir"`
+	StorePathEpochFile string `key:"storePathEpochFile" default:"" traits:"data" doc:"file of the master epochs; empty = epochFileCheckpoint in storePathRootDir"`
 
 	// copies is nil without a controller. All copies of a Config share it.
 	copies *copyDefaults

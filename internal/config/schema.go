@@ -32,6 +32,7 @@ type Key struct {
 	Why       string   // why other values are unsupported
 	Pending   string   // the unimplemented feature, if any
 	Guard     bool     // a misspelled key is an error
+	Traits    []Trait
 	Reload    bool
 	Important bool
 	Doc       string
@@ -69,6 +70,9 @@ func keyOf(name string, f reflect.StructField) Key {
 	}
 	if values, ok := f.Tag.Lookup("values"); ok {
 		k.Values = strings.Split(values, "|")
+	}
+	for trait := range strings.FieldsFuncSeq(f.Tag.Get("traits"), func(r rune) bool { return r == '|' }) {
+		k.Traits = append(k.Traits, Trait(trait))
 	}
 	if only, ok := f.Tag.Lookup("only"); ok {
 		k.Only = strings.Split(only, "|")

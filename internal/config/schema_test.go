@@ -44,6 +44,11 @@ func TestTagsAreValid(t *testing.T) {
 		if k.Doc == "" || strings.HasSuffix(k.Doc, ".") {
 			t.Errorf("%s: doc %q", k.Name, k.Doc)
 		}
+		for _, trait := range k.Traits {
+			if !slices.Contains([]Trait{DataKey, LayoutKey, NameKey, NetworkKey, NamesrvKey, ProxyKey, ProducerKey, ReplicaKey, MessageKey}, trait) {
+				t.Errorf("%s: trait %q", k.Name, trait)
+			}
+		}
 		_, ranged := f.Tag.Lookup("range")
 		_, clamped := f.Tag.Lookup("clamp")
 		if number := k.Type == "number"; number != (ranged != clamped) || number && k.Min >= k.Max {

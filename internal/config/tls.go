@@ -18,7 +18,7 @@ const (
 // TLSConfig holds the keys that are JVM properties in Apache RocketMQ (TlsSystemConfig). None is
 // reloadable, but the files that they name are.
 type TLSConfig struct {
-	TLSServerMode     string `key:"tls.server.mode" default:"permissive" values:"disabled|permissive|enforcing" guard:"yes" doc:"whether ports refuse, accept or require TLS; also tlsServerMode"`
+	TLSServerMode     string `key:"tls.server.mode" default:"permissive" values:"disabled|permissive|enforcing" guard:"yes" traits:"replica" doc:"whether ports refuse, accept or require TLS; also tlsServerMode"`
 	TLSConfigFile     string `key:"tls.config.file" default:"/etc/rocketmq/tls.properties" doc:"file with further tls keys, which override broker.conf; the default may be missing"`
 	TLSTestModeEnable bool   `key:"tls.test.mode.enable" default:"true" doc:"use a self-signed certificate if tls.server.certPath is empty; also tlsTestModeEnable"`
 	TLSProtocols      string `key:"tls.protocols" default:"" doc:"TLSv1.2, TLSv1.3 or, by default, both"`
