@@ -21,8 +21,8 @@ const ControllersMax = 16
 type ControllerClientConfig struct {
 	ControllerAddr                  string `key:"controllerAddr" default:"" traits:"network" doc:"all controllers, separated by semicolons; empty = those of controllerDLegerPeers"`
 	FetchControllerAddrByDnsLookup  bool   `key:"fetchControllerAddrByDnsLookup" default:"false" doc:"every address of a host name in controllerAddr is a controller"`
-	SyncControllerMetadataPeriod    int64  `key:"syncControllerMetadataPeriod" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between the DNS lookups of fetchControllerAddrByDnsLookup"`
-	SyncBrokerMetadataPeriod        int64  `key:"syncBrokerMetadataPeriod" default:"5000" unit:"ms" range:"10..3600000" doc:"interval at which the broker asks the controller for its role"`
+	SyncControllerMetadataPeriod    int64  `key:"syncControllerMetadataPeriod" default:"10000" unit:"ms" range:"10..3600000" traits:"tuning" doc:"interval between the DNS lookups of fetchControllerAddrByDnsLookup"`
+	SyncBrokerMetadataPeriod        int64  `key:"syncBrokerMetadataPeriod" default:"5000" unit:"ms" range:"10..3600000" traits:"tuning" doc:"interval at which the broker asks the controller for its role"`
 	BrokerHeartbeatInterval         int64  `key:"brokerHeartbeatInterval" default:"auto" unit:"ms" range:"10..600000" doc:"heartbeat interval; auto = 500 with controllerDLegerPeers, else 1000"`
 	ControllerHeartBeatTimeoutMills int64  `key:"controllerHeartBeatTimeoutMills" default:"auto" unit:"ms" range:"50..3600000" doc:"failover delay; auto = 3000 with controllerDLegerPeers, else 10000"`
 	BrokerElectionPriority          int    `key:"brokerElectionPriority" default:"2147483647" range:"-2147483648.." doc:"among replicas with equally long logs, the lowest value becomes master"`

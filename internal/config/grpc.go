@@ -13,14 +13,14 @@ type GRPCConfig struct {
 	MaxDelayTimeMills            int64 `key:"maxDelayTimeMills" default:"86400000" unit:"ms" range:"0.." reload:"yes" doc:"gRPC: longest delay, within timerMaxDelaySec; 0 = only that limit"`
 	MaxTransactionRecoverySecond int64 `key:"maxTransactionRecoverySecond" default:"3600" unit:"s" range:"0.." reload:"yes" doc:"gRPC: longest delay of a transaction's first check; 0 = no limit"`
 
-	GrpcClientProducerMaxAttempts          int   `key:"grpcClientProducerMaxAttempts" default:"3" range:"1.." reload:"yes" traits:"proxy|producer" doc:"attempts of a gRPC producer for each send"`
-	GrpcClientProducerBackoffInitialMillis int64 `key:"grpcClientProducerBackoffInitialMillis" default:"10" unit:"ms" range:"0..31622400000" reload:"yes" traits:"proxy|producer" doc:"a throttled gRPC producer's first pause"`
-	GrpcClientProducerBackoffMaxMillis     int64 `key:"grpcClientProducerBackoffMaxMillis" default:"1000" unit:"ms" range:"0..31622400000" reload:"yes" traits:"proxy|producer" doc:"a throttled gRPC producer's longest pause"`
-	GrpcClientProducerBackoffMultiplier    int   `key:"grpcClientProducerBackoffMultiplier" default:"2" range:"1.." reload:"yes" traits:"proxy|producer" doc:"factor by which a throttled gRPC producer's pauses grow"`
+	GrpcClientProducerMaxAttempts          int   `key:"grpcClientProducerMaxAttempts" default:"3" range:"1.." reload:"yes" traits:"tuning|proxy|producer" doc:"attempts of a gRPC producer for each send"`
+	GrpcClientProducerBackoffInitialMillis int64 `key:"grpcClientProducerBackoffInitialMillis" default:"10" unit:"ms" range:"0..31622400000" reload:"yes" traits:"tuning|proxy|producer" doc:"a throttled gRPC producer's first pause"`
+	GrpcClientProducerBackoffMaxMillis     int64 `key:"grpcClientProducerBackoffMaxMillis" default:"1000" unit:"ms" range:"0..31622400000" reload:"yes" traits:"tuning|proxy|producer" doc:"a throttled gRPC producer's longest pause"`
+	GrpcClientProducerBackoffMultiplier    int   `key:"grpcClientProducerBackoffMultiplier" default:"2" range:"1.." reload:"yes" traits:"tuning|proxy|producer" doc:"factor by which a throttled gRPC producer's pauses grow"`
 
-	GrpcClientConsumerMinLongPollingTimeoutMillis int64 `key:"grpcClientConsumerMinLongPollingTimeoutMillis" default:"5000" unit:"ms" range:"0..120000" reload:"yes" doc:"gRPC: shortest long poll"`
-	GrpcClientConsumerMaxLongPollingTimeoutMillis int64 `key:"grpcClientConsumerMaxLongPollingTimeoutMillis" default:"20000" unit:"ms" range:"1..120000" reload:"yes" doc:"gRPC: longest long poll"`
-	GrpcClientConsumerLongPollingBatchSize        int   `key:"grpcClientConsumerLongPollingBatchSize" default:"32" range:"1..32" reload:"yes" doc:"messages that a gRPC push consumer asks for at once"`
+	GrpcClientConsumerMinLongPollingTimeoutMillis int64 `key:"grpcClientConsumerMinLongPollingTimeoutMillis" default:"5000" unit:"ms" range:"0..120000" reload:"yes" traits:"tuning" doc:"gRPC: shortest long poll"`
+	GrpcClientConsumerMaxLongPollingTimeoutMillis int64 `key:"grpcClientConsumerMaxLongPollingTimeoutMillis" default:"20000" unit:"ms" range:"1..120000" reload:"yes" traits:"tuning" doc:"gRPC: longest long poll"`
+	GrpcClientConsumerLongPollingBatchSize        int   `key:"grpcClientConsumerLongPollingBatchSize" default:"32" range:"1..32" reload:"yes" traits:"tuning" doc:"messages that a gRPC push consumer asks for at once"`
 
 	MinInvisibleTimeMillsForRecv int64 `key:"minInvisibleTimeMillsForRecv" default:"10000" unit:"ms" range:"0..31622400000" reload:"yes" doc:"gRPC: shortest invisible time of a receive"`
 	MaxInvisibleTimeMills        int64 `key:"maxInvisibleTimeMills" default:"43200000" unit:"ms" range:"0..31622400000" reload:"yes" doc:"gRPC: longest invisible time; 0 = 366 days"`
@@ -28,7 +28,7 @@ type GRPCConfig struct {
 	DefaultInvisibleTimeMills    int64 `key:"defaultInvisibleTimeMills" default:"60000" unit:"ms" range:"1..31622400000" reload:"yes" doc:"gRPC push consumers: invisible time before each renewal"`
 	RenewMaxTimeMillis           int64 `key:"renewMaxTimeMillis" default:"10800000" unit:"ms" range:"0..31622400000" reload:"yes" doc:"gRPC push consumers: a message is renewed for at most this long"`
 
-	MetricCollectorMode    string `key:"metricCollectorMode" default:"off" reload:"yes" doc:"on tells gRPC clients to export their metrics to metricCollectorAddress"`
+	MetricCollectorMode    string `key:"metricCollectorMode" default:"off" reload:"yes" traits:"tuning" doc:"on tells gRPC clients to export their metrics to metricCollectorAddress"`
 	MetricCollectorAddress string `key:"metricCollectorAddress" default:"" reload:"yes" doc:"HOST:PORT of an OpenTelemetry collector"`
 }
 

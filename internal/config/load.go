@@ -369,6 +369,11 @@ func (l *loader) build() *Config {
 			}
 		}
 		value, warning, err := k.parse(text)
+		if err != nil && k.Has(TuningKey) && s.lenient() {
+			l.warn(s, fmt.Sprintf("%v; using the default %s", err, k.Default))
+			k.setDefault(c, k.Default)
+			continue
+		}
 		if err != nil {
 			l.fail(s, err.Error())
 			continue

@@ -186,6 +186,18 @@ func TestFileOverridesNamesrvEnv(t *testing.T) {
 	}
 }
 
+func TestWrongValueStopsTheStartOnlyIfItsKeyConcernsDataOrAccess(t *testing.T) {
+	for line, stops := range map[string]bool{
+		"metricsExporterType=PROMETHEUS": false, "waitTimeMillsInSendQueue=3s": false, "traceOn=perhaps": false,
+		"fileReservedTime=30d": true, "autoCreateTopicEnable=perhaps": true, "aclEnable=perhaps": true, "brokerRole=LEADER": true,
+	} {
+		_, report, err := Cmdline.Load([]string{"-c", "f"}, func(string) string { return "" },
+			func(string) ([]byte, error) { return []byte(line), nil })
+		equal(t, "whether the start stops for "+line, err != nil, stops)
+		equal(t, "whether the default replaces "+line, strings.Contains(fmt.Sprint(report.Warnings), "using the default"), !stops)
+	}
+}
+
 func TestNameServers(t *testing.T) {
 	for args, external := range map[string]string{
 		"-n localhost:9876;[::1]:9876;127.0.0.1:9876;":     "",

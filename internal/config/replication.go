@@ -30,9 +30,9 @@ type ReplicationConfig struct {
 
 	HaSendHeartbeatInterval   int64 `key:"haSendHeartbeatInterval" default:"5000" unit:"ms" range:"1.." doc:"heartbeat interval of an idle HA connection"`
 	HaHousekeepingInterval    int64 `key:"haHousekeepingInterval" default:"20000" unit:"ms" range:"1.." doc:"silence after which an HA connection is closed"`
-	HaTransferBatchSize       int   `key:"haTransferBatchSize" default:"32768" range:"1..4000000" doc:"maximum bytes of the log in one HA packet"`
-	HaFlowControlEnable       bool  `key:"haFlowControlEnable" default:"false" doc:"apply maxHaTransferByteInSecond"`
-	MaxHaTransferByteInSecond int64 `key:"maxHaTransferByteInSecond" default:"104857600" range:"1024.." doc:"with haFlowControlEnable, most bytes per second to each slave"`
+	HaTransferBatchSize       int   `key:"haTransferBatchSize" default:"32768" range:"1..4000000" traits:"tuning" doc:"maximum bytes of the log in one HA packet"`
+	HaFlowControlEnable       bool  `key:"haFlowControlEnable" default:"false" traits:"tuning" doc:"apply maxHaTransferByteInSecond"`
+	MaxHaTransferByteInSecond int64 `key:"maxHaTransferByteInSecond" default:"104857600" range:"1024.." traits:"tuning" doc:"with haFlowControlEnable, most bytes per second to each slave"`
 	HaMaxGapNotInSync         int64 `key:"haMaxGapNotInSync" default:"268435456" range:"0.." doc:"without a controller: bytes of lag from which a slave is reported as out of sync"`
 	HaMaxTimeSlaveNotCatchup  int64 `key:"haMaxTimeSlaveNotCatchup" default:"auto" unit:"ms" range:"1.." doc:"lag after which a slave leaves the SyncStateSet; auto = 2/3 of the heartbeat timeout"`
 	CheckSyncStateSetPeriod   int64 `key:"checkSyncStateSetPeriod" default:"5000" unit:"ms" range:"1.." doc:"longest interval between checks of the SyncStateSet"`

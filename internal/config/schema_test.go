@@ -12,7 +12,7 @@ import (
 )
 
 func TestTagsAreValid(t *testing.T) {
-	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "guard", "reload", "important", "doc"}
+	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "guard", "traits", "reload", "important", "doc"}
 	tagNames := regexp.MustCompile(`(\w+):"`)
 	seen := map[string]bool{}
 	for _, k := range Keys() {
@@ -45,7 +45,8 @@ func TestTagsAreValid(t *testing.T) {
 			t.Errorf("%s: doc %q", k.Name, k.Doc)
 		}
 		for _, trait := range k.Traits {
-			if !slices.Contains([]Trait{DataKey, LayoutKey, NameKey, NetworkKey, NamesrvKey, ProxyKey, ProducerKey, ReplicaKey, MessageKey}, trait) {
+			known := []Trait{DataKey, LayoutKey, NameKey, NetworkKey, TuningKey, NamesrvKey, ProxyKey, ProducerKey, ReplicaKey, MessageKey}
+			if !slices.Contains(known, trait) || (trait == TuningKey && k.Guard) {
 				t.Errorf("%s: trait %q", k.Name, trait)
 			}
 		}

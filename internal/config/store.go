@@ -42,21 +42,21 @@ type StoreConfig struct {
 	FlushIntervalConsumeQueue         int64  `key:"flushIntervalConsumeQueue" default:"1000" unit:"ms" range:"10..3600000" reload:"yes" doc:"interval between ConsumeQueue flush checks"`
 	FlushConsumeQueueLeastPages       int    `key:"flushConsumeQueueLeastPages" default:"2" unit:"pages of 4096 bytes" range:"0..262144" reload:"yes" doc:"minimum dirty pages to flush a queue"`
 	FlushConsumeQueueThoroughInterval int64  `key:"flushConsumeQueueThoroughInterval" default:"60000" unit:"ms" range:"10..86400000" reload:"yes" doc:"maximum time between queue flushes"`
-	WriteWithoutMmap                  bool   `key:"writeWithoutMmap" default:"false" important:"yes" doc:"append with pwrite, not through a mapping; SYNC_FLUSH always does"`
-	DataReadAheadEnable               bool   `key:"dataReadAheadEnable" default:"true" reload:"yes" doc:"allow kernel readahead in the log; prefetching for consumers works with either value"`
-	WarmMapedFileEnable               bool   `key:"warmMapedFileEnable" default:"false" doc:"prefault new log files and lock them in memory"`
-	FlushLeastPagesWhenWarmMapedFile  int    `key:"flushLeastPagesWhenWarmMapedFile" default:"4096" unit:"pages of 4096 bytes" range:"1..262144" doc:"pages per flush during warm-up"`
-	OsPageCacheBusyTimeOutMills       int64  `key:"osPageCacheBusyTimeOutMills" default:"1000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" doc:"append lock hold time limit"`
+	WriteWithoutMmap                  bool   `key:"writeWithoutMmap" default:"false" important:"yes" traits:"tuning" doc:"append with pwrite, not through a mapping; SYNC_FLUSH always does"`
+	DataReadAheadEnable               bool   `key:"dataReadAheadEnable" default:"true" reload:"yes" traits:"tuning" doc:"allow kernel readahead in the log; prefetching for consumers works with either value"`
+	WarmMapedFileEnable               bool   `key:"warmMapedFileEnable" default:"false" traits:"tuning" doc:"prefault new log files and lock them in memory"`
+	FlushLeastPagesWhenWarmMapedFile  int    `key:"flushLeastPagesWhenWarmMapedFile" default:"4096" unit:"pages of 4096 bytes" range:"1..262144" traits:"tuning" doc:"pages per flush during warm-up"`
+	OsPageCacheBusyTimeOutMills       int64  `key:"osPageCacheBusyTimeOutMills" default:"1000" unit:"ms" range:"1..3600000" reload:"yes" pending:"queue timeouts" traits:"tuning" doc:"append lock hold time limit"`
 	CheckCRCOnRecover                 bool   `key:"checkCRCOnRecover" default:"true" doc:"verify body CRCs during recovery"`
 
-	MaxTransferBytesOnMessageInMemory int `key:"maxTransferBytesOnMessageInMemory" default:"262144" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" doc:"pull limit, recent messages"`
-	MaxTransferCountOnMessageInMemory int `key:"maxTransferCountOnMessageInMemory" default:"32" range:"1..65536" reload:"yes" important:"yes" doc:"maximum number of recent messages per pull"`
-	MaxTransferBytesOnMessageInDisk   int `key:"maxTransferBytesOnMessageInDisk" default:"262144" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" doc:"pull limit, old messages"`
-	MaxTransferCountOnMessageInDisk   int `key:"maxTransferCountOnMessageInDisk" default:"32" range:"1..65536" reload:"yes" important:"yes" doc:"maximum number of old messages per pull"`
-	MaxFilterMessageSize              int `key:"maxFilterMessageSize" default:"16000" unit:"bytes" range:"20..16777216" reload:"yes" doc:"ConsumeQueue bytes scanned per pull"`
+	MaxTransferBytesOnMessageInMemory int `key:"maxTransferBytesOnMessageInMemory" default:"262144" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" traits:"tuning" doc:"pull limit, recent messages"`
+	MaxTransferCountOnMessageInMemory int `key:"maxTransferCountOnMessageInMemory" default:"32" range:"1..65536" reload:"yes" important:"yes" traits:"tuning" doc:"maximum number of recent messages per pull"`
+	MaxTransferBytesOnMessageInDisk   int `key:"maxTransferBytesOnMessageInDisk" default:"262144" unit:"bytes" range:"1..16777216" reload:"yes" important:"yes" traits:"tuning" doc:"pull limit, old messages"`
+	MaxTransferCountOnMessageInDisk   int `key:"maxTransferCountOnMessageInDisk" default:"32" range:"1..65536" reload:"yes" important:"yes" traits:"tuning" doc:"maximum number of old messages per pull"`
+	MaxFilterMessageSize              int `key:"maxFilterMessageSize" default:"16000" unit:"bytes" range:"20..16777216" reload:"yes" traits:"tuning" doc:"ConsumeQueue bytes scanned per pull"`
 	AccessMessageInMemoryMaxRatio     int `key:"accessMessageInMemoryMaxRatio" default:"40" unit:"%" range:"1..100" reload:"yes" important:"yes" doc:"share of memory assumed to cache recent messages"`
-	MaxMsgsNumBatch                   int `key:"maxMsgsNumBatch" default:"64" range:"1..65536" reload:"yes" doc:"maximum results of a query by key"`
-	DefaultQueryMaxNum                int `key:"defaultQueryMaxNum" default:"32" range:"1..65536" reload:"yes" doc:"maximum results of a query by unique key"`
+	MaxMsgsNumBatch                   int `key:"maxMsgsNumBatch" default:"64" range:"1..65536" reload:"yes" traits:"tuning" doc:"maximum results of a query by key"`
+	DefaultQueryMaxNum                int `key:"defaultQueryMaxNum" default:"32" range:"1..65536" reload:"yes" traits:"tuning" doc:"maximum results of a query by unique key"`
 
 	MessageIndexEnable   bool `key:"messageIndexEnable" default:"true" important:"yes" doc:"index messages by key"`
 	MessageIndexSafe     bool `key:"messageIndexSafe" default:"false" important:"yes" doc:"no effect: after a crash the index is always completed"`
@@ -69,8 +69,8 @@ type StoreConfig struct {
 	DeleteWhen                      string `key:"deleteWhen" default:"04" reload:"yes" important:"yes" doc:"hours of the day at which expired files are deleted, separated by semicolons"`
 	CleanResourceInterval           int64  `key:"cleanResourceInterval" default:"10000" unit:"ms" range:"100..3600000" doc:"interval between retention passes"`
 	DeleteFileBatchMax              int    `key:"deleteFileBatchMax" default:"10" range:"1..10000" reload:"yes" important:"yes" doc:"maximum files deleted per retention pass"`
-	DeleteCommitLogFilesInterval    int64  `key:"deleteCommitLogFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of log files"`
-	DeleteConsumeQueueFilesInterval int64  `key:"deleteConsumeQueueFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" doc:"pause between deletions of ConsumeQueue files"`
+	DeleteCommitLogFilesInterval    int64  `key:"deleteCommitLogFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" traits:"tuning" doc:"pause between deletions of log files"`
+	DeleteConsumeQueueFilesInterval int64  `key:"deleteConsumeQueueFilesInterval" default:"100" unit:"ms" range:"0..60000" reload:"yes" traits:"tuning" doc:"pause between deletions of ConsumeQueue files"`
 	DiskMaxUsedSpaceRatio           int    `key:"diskMaxUsedSpaceRatio" default:"auto" unit:"%" clamp:"10..95" reload:"yes" doc:"delete expired files at any hour above this; auto = 75, unless owed"`
 	DiskSpaceCleanForciblyRatio     int    `key:"diskSpaceCleanForciblyRatio" default:"auto" unit:"%" clamp:"30..100" reload:"yes" doc:"delete unexpired files above this; auto = 85 if < 8 GiB free"`
 	DiskSpaceWarningLevelRatio      int    `key:"diskSpaceWarningLevelRatio" default:"auto" unit:"%" clamp:"35..100" reload:"yes" doc:"reject sends above this usage; auto = 90 if < 4 GiB free"`
@@ -79,11 +79,11 @@ type StoreConfig struct {
 
 	MessageDelayLevel            string `key:"messageDelayLevel" default:"1s 5s 10s 30s 1m 2m 3m 4m 5m 6m 7m 8m 9m 10m 20m 30m 1h 2h" traits:"replica|message" doc:"delay of each level, starting with level 1"`
 	FlushDelayOffsetInterval     int64  `key:"flushDelayOffsetInterval" default:"10000" unit:"ms" range:"10..3600000" doc:"interval between writes of delayOffset.json"`
-	DelayOffsetUpdateVersionStep int64  `key:"delayOffsetUpdateVersionStep" default:"200" range:"1.." doc:"deliveries after which the dataVersion of delayOffset.json rises"`
+	DelayOffsetUpdateVersionStep int64  `key:"delayOffsetUpdateVersionStep" default:"200" range:"1.." traits:"tuning" doc:"deliveries after which the dataVersion of delayOffset.json rises"`
 	TimerWheelEnable             bool   `key:"timerWheelEnable" default:"true" traits:"replica|message" doc:"accept timer messages; pending ones are delivered either way"`
 	TimerMaxDelaySec             int64  `key:"timerMaxDelaySec" default:"259200" unit:"s" range:"1..315360000" reload:"yes" doc:"maximum delay of a timer message"`
 
-	TransientStorePoolEnable  bool   `key:"transientStorePoolEnable" default:"false" important:"yes" doc:"has the effect of writeWithoutMmap; acknowledged messages still survive kill -9"`
+	TransientStorePoolEnable  bool   `key:"transientStorePoolEnable" default:"false" important:"yes" traits:"tuning" doc:"has the effect of writeWithoutMmap; acknowledged messages still survive kill -9"`
 	EnabledAppendPropCRC      bool   `key:"enabledAppendPropCRC" default:"false" doc:"end each record with a CRC of all its bytes, and verify that CRC where a record has one"`
 	ForceVerifyPropCRC        bool   `key:"forceVerifyPropCRC" default:"false" doc:"refuse to start if a record lacks the CRC of enabledAppendPropCRC"`
 	DuplicationEnable         bool   `key:"duplicationEnable" default:"false" only:"false" why:"duplication" doc:"let an external program replicate the log"`

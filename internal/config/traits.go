@@ -20,6 +20,9 @@ const (
 	NameKey Trait = "name"
 	// NetworkKey shows that the operator expects clients or nodes on other machines.
 	NetworkKey Trait = "network"
+	// TuningKey concerns neither data nor access. Its default replaces a wrong value in a file, as
+	// in Apache RocketMQ.
+	TuningKey Trait = "tuning"
 
 	// NamesrvKey also applies to a standalone name server, as the keys of TLSConfig do.
 	NamesrvKey Trait = "namesrv"
