@@ -147,6 +147,10 @@ func (c *Config) suggestsSlaves(origins map[string]Origin) bool {
 }
 
 func (l *loader) checkNodes(c *Config) {
+	// Apache RocketMQ's broker has this default too, so its users may never have set tls.enable.
+	if c.TLSServerMode == TLSEnforcing && !l.isSet("useTLS") && !c.HasIdentity() && c.ApachePeers == "" {
+		c.UseTLS = c.hasExternalNameServer()
+	}
 	if c.ClusterSecret != "" && len(c.ClusterSecret) < ClusterSecretMin {
 		l.failKey("peregrine.clusterSecret", c, fmt.Sprintf("expected at least %d characters; try openssl rand -hex 32", ClusterSecretMin))
 	}

@@ -33,7 +33,8 @@ func TestHAPortAndPeers(t *testing.T) {
 		{acl + "peregrine.haAllow=10.0.0.1", "peregrine.clusterSecret"},
 		{acl + cluster + "peregrine.apachePeers=h", "peregrine.clusterSecret"},
 		{cluster + "tls.server.mode=enforcing", "peregrine.clusterSecret"},
-		{"tls.server.mode=enforcing namesrvAddr=192.0.2.1:9876", "tls.enable=true"},
+		{"tls.server.mode=enforcing namesrvAddr=192.0.2.1:9876", "opens: false"},
+		{"tls.server.mode=enforcing namesrvAddr=192.0.2.1:9876 tls.enable=false", "tls.enable=true"},
 	} {
 		cfg, report := mustLoad(t, strings.ReplaceAll(c[0], " ", "\n"))
 		got := fmt.Sprint("opens: ", cfg.OpensHAPort(report.Origins))
