@@ -59,3 +59,6 @@ func (l *loader) checkGRPC(c *Config) {
 		l.warn(s, "timerMaxDelaySec is shorter, and applies too; raise that key to allow this delay")
 	}
 }
+
+// DefaultMessageGroupBytes is the default of maxMessageGroupSize.
+const DefaultMessageGroupBytes = 64

@@ -228,7 +228,7 @@ func (l *loader) producerRules(c *Config) *ProducerRules {
 		BodyBytes:            limit("peregrine.grpcMaxMessageSize", cmp.Or(c.GRPCMaxMessageSize, -1), usual.MaxMessageSize),
 		PropertyBytes:        limit("maxUserPropertySize", c.MaxUserPropertySize, usual.MaxUserPropertySize),
 		Properties:           limit("userPropertyMaxNum", c.UserPropertyMaxNum, usual.UserPropertyMaxNum),
-		GroupBytes:           limit("maxMessageGroupSize", c.MaxMessageGroupSize, usual.MaxMessageGroupSize),
+		GroupBytes:           int(ifSet("maxMessageGroupSize", int64(c.MaxMessageGroupSize))),
 		Attempts:             int(ifSet("grpcClientProducerMaxAttempts", int64(c.GrpcClientProducerMaxAttempts))),
 		BackoffInitialMillis: ifSet("grpcClientProducerBackoffInitialMillis", c.GrpcClientProducerBackoffInitialMillis),
 		BackoffMaxMillis:     ifSet("grpcClientProducerBackoffMaxMillis", c.GrpcClientProducerBackoffMaxMillis),

@@ -8,7 +8,7 @@ import (
 )
 
 // producerRules returns the rules for a producer, given those of its proxy, which may be nil. Any
-// peer may claim to be a proxy, so it can only lower a limit.
+// peer may claim to be a proxy, so it can only lower a limit that protects the broker.
 //
 // hot: 0 allocs.
 func producerRules(cfg *config.Config, proxy *wire.ProducerRules) wire.ProducerRules {
@@ -22,7 +22,11 @@ func producerRules(cfg *config.Config, proxy *wire.ProducerRules) wire.ProducerR
 	r.BodyBytes = min(r.BodyBytes, given(proxy.BodyBytes, r.BodyBytes))
 	r.PropertyBytes = min(r.PropertyBytes, given(proxy.PropertyBytes, r.PropertyBytes))
 	r.Properties = min(r.Properties, given(proxy.Properties, r.Properties))
-	if proxy.GroupBytes > 0 { // for GroupBytes, 0 means no limit
+	if r.GroupBytes == config.DefaultMessageGroupBytes {
+		// Only gRPC has this limit, so it protects nothing, and Apache RocketMQ has it in the
+		// proxy.
+		r.GroupBytes = given(proxy.GroupBytes, r.GroupBytes)
+	} else if proxy.GroupBytes > 0 { // for GroupBytes, 0 means no limit
 		r.GroupBytes = min(proxy.GroupBytes, cmp.Or(r.GroupBytes, proxy.GroupBytes))
 	}
 	r.Attempts = given(proxy.Attempts, r.Attempts)

@@ -121,6 +121,19 @@ func TestAProxyLowersLimitsAndChoosesTheBackoff(t *testing.T) {
 	b.DialGRPC("direct").Send(NewMessage("T", "1234"))
 }
 
+func TestAProxyDecidesTheSizeOfAMessageGroupThatTheBrokerLeavesOpen(t *testing.T) {
+	t.Parallel()
+	c := NewCluster(t, broker.Options{})
+	b := Start(t, InCluster(c, "a", AnyGRPCPort))
+	b.AddTopic("F", "FIFO", 1)
+	long := NewMessage("F", "m", InGroup(strings.Repeat("g", 200)))
+	for _, setting := range []string{"maxMessageGroupSize=0", "maxMessageGroupSize=256"} {
+		c.StartProxy(setting).DialGRPC("c").Send(long)
+	}
+	direct := b.DialGRPC("direct")
+	Expect(direct, pb.Code_ILLEGAL_MESSAGE_GROUP, direct.SendMessage, SendOf(long))
+}
+
 // A client that a load balancer has moved sends at once, to a node that may have had no client yet.
 // Its own broker may lack the topic, or the first copy of a message that is repeated.
 func TestFirstSendThroughANodeReachesTheSameBrokerAsLaterOnes(t *testing.T) {
