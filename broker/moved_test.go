@@ -320,6 +320,29 @@ func TestOpenTransactionDoesNotKeepTheTransactionsBehindIt(t *testing.T) {
 	})
 }
 
+func TestMessageInAQueueThatIsNotReadYetIsOwed(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk)
+	resize := func(read, write int32) {
+		b.Admin.MustCall(wire.RequestUpdateAndCreateTopic,
+			wire.CreateTopicRequestHeader{Topic: "T", ReadQueueNums: read, WriteQueueNums: write, Perm: 6}, "")
+	}
+	resize(1, 1)
+	b.UpdateGroup(`{"groupName":"g"}`)
+	commitOffset(b.Admin, "g", "T", 0)
+	resize(1, 2)
+	b.Admin.MustSend(SendHeader("T", 1, ""), []byte("early"))
+	b.Admin.FillLog(b)
+	fillDisk(disk, 87)
+	expectMoved(b)
+	testutil.Contains(t, "the warning", runtimeInfo(t, b)["peregrineUnreadQueues"], "T (queues 1 to 1)")
+
+	resize(2, 2)
+	testutil.Equal(t, "the message", b.Admin.Drain("T", 1, 0, 1), []string{"early"})
+	testutil.Equal(t, "the warning after the second step", runtimeInfo(t, b)["peregrineUnreadQueues"], "")
+}
+
 // Retention can free the files behind the oldest file only if it has room to move that whole file.
 func TestDiskWithLargeFilesDrainsBehindAFileThatIsWhollyOwed(t *testing.T) {
 	t.Parallel()

@@ -91,7 +91,9 @@ func (t *Tracker) appendUnconsumed(list []store.Backlog, g *groups.Group, name s
 		}
 	default:
 		saved, ranges := t.savedRanges(g.Name(), name), readRanges{}
-		for id := range message.QueueID(min(topic.Config().ReadQueueNums, topics.QueueNumsMax)) {
+		// While an ordered topic grows, it has queues that consumers will read only later.
+		config := topic.Config()
+		for id := range message.QueueID(min(max(config.ReadQueueNums, config.WriteQueueNums), topics.QueueNumsMax)) {
 			q, from := t.firstUnconsumed(g.Name(), topic, id)
 			if read := t.readLongAgo(g.Name(), topic, q, from, saved[id]); read.To > from+1 {
 				list = append(list, onlyMessage(g.Name(), q, from))

@@ -378,8 +378,10 @@ func (h *health) checkReplica(ctx context.Context, s admin.ReplicaStatus) []find
 	} else if hold != "" {
 		findings = append(findings, finding{warningCheck, subject, true, hold})
 	}
-	if unkept := info["peregrineUnkeptTopics"]; unkept != "" {
-		findings = append(findings, finding{warningCheck, subject, true, unkept})
+	for _, key := range []string{"peregrineUnkeptTopics", "peregrineUnreadQueues"} {
+		if warning := info[key]; warning != "" {
+			findings = append(findings, finding{warningCheck, subject, true, warning})
+		}
 	}
 	return findings
 }

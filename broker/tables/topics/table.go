@@ -413,6 +413,19 @@ func (t *Table) Snapshot() ([]*Topic, wire.DataVersion) {
 	return topics, version
 }
 
+// WithUnreadQueues returns the topics that have more write queues than read queues, sorted by name.
+func (t *Table) WithUnreadQueues() (topics []*Topic) {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, topic := range t.byName {
+		if config := topic.Config(); config.WriteQueueNums > config.ReadQueueNums {
+			topics = append(topics, topic)
+		}
+	}
+	slices.SortFunc(topics, func(a, b *Topic) int { return strings.Compare(a.name, b.name) })
+	return topics
+}
+
 // Configs returns the configurations of all topics as they are registered with a name server, with
 // their data version.
 func (t *Table) Configs() ([]wire.TopicConfig, wire.DataVersion) {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
@@ -27,8 +28,13 @@ func TestNoRequestHidesAQueueThatIsWrittenOrUnread(t *testing.T) {
 		b.Admin.MustCall(wire.RequestUpdateConsumerOffset,
 			wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", QueueID: id, CommitOffset: offset}, "")
 	}
-	expect(8, 16, wire.ResponseInvalidParameter, "could never be read")
-	expect(16, 16, wire.ResponseSuccess, "")
+	// Go's admin sends 8 read queues unless it is told a number, and ignores the response.
+	created := &wire.CreateTopicRequestHeader{Topic: "T", ReadQueueNums: 8, WriteQueueNums: 16, Perm: 6}
+	b.Connect().MustCall(wire.RequestUpdateAndCreateTopic, created, "")
+	stored := b.Connect().MustCall(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: "T"}, "")
+	testutil.Contains(t, "the new topic", string(stored.Body), `"readQueueNums":16`)
+	expect(8, 16, wire.ResponseInvalidParameter, "queues that producers write to")
+	testutil.Equal(t, "logged rejections", b.Log.Count("queues that producers write to"), 2)
 	b.UpdateGroup(`{"groupName":"G"}`)
 	b.Admin.MustSend(SendHeader("T", 7, ""), []byte("stays readable"))
 	b.Admin.MustSend(SendHeader("T", 8, ""), []byte("m"))
@@ -40,4 +46,10 @@ func TestNoRequestHidesAQueueThatIsWrittenOrUnread(t *testing.T) {
 	expect(16, 8, wire.ResponseSuccess, "")
 	commit(8, 1)
 	expect(8, 8, wire.ResponseSuccess, "")
+
+	// An ordered topic grows in two steps.
+	expect(8, 16, wire.ResponseSuccess, "")
+	b.Admin.MustSend(SendHeader("T", 9, ""), []byte("m"))
+	expect(8, 8, wire.ResponseInvalidParameter, "group G has yet to consume in queue 9")
+	expect(16, 16, wire.ResponseSuccess, "")
 }

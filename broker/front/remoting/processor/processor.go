@@ -406,10 +406,13 @@ func replyOf(r *wire.Error) wire.Reply {
 }
 
 // replyToChange is replyOf for an administrator's change. If the change has succeeded, it logs text
-// with attrs and the administrator's address.
+// with attrs and the administrator's address. It logs a rejection too, because some tools ignore
+// the response and report success.
 func (s *service) replyToChange(r *Request, rejection *wire.Error, text string, attrs ...any) wire.Reply {
 	if rejection == nil {
 		s.Logger.Info(text, append(attrs, "remote", r.Remote)...)
+	} else {
+		s.Logger.Warn("rejected an administrator's change", "request", r.Cmd.Row().Name, "err", rejection.Remark, "remote", r.Remote)
 	}
 	return replyOf(rejection)
 }

@@ -16,6 +16,7 @@ import (
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/internal/sysio"
+	"peregrine/store"
 	"peregrine/wire"
 )
 
@@ -82,6 +83,7 @@ func (s *service) runtimeInfo(r *Request) wire.Reply {
 		info[wire.RuntimeGRPCAddr] = cmp.Or(s.GRPCAddr(), wire.RuntimeGRPCOff)
 	}
 	s.addDiskInfo(info)
+	s.addUnreadQueues(info)
 	s.addCPUTime(r, info)
 	s.addRequested(r, info)
 	s.addFault(info)
@@ -220,6 +222,23 @@ func (s *service) addRetention(info map[string]string) {
 	if topics := s.Store.UnkeptReserveTimes(); len(topics) > 0 {
 		info["peregrineUnkeptTopics"] = fmt.Sprintf("the reserve.time of %s is longer than fileReservedTime, and cannot be kept; "+
 			"set peregrine.tier to a directory or a bucket, or lower the attribute", strings.Join(topics[:min(len(topics), 20)], ", "))
+	}
+}
+
+// addUnreadQueues tells "peregrine health" of some topics with messages that no consumer can read.
+func (s *service) addUnreadQueues(info map[string]string) {
+	const topicsMax = 20
+	var names []string
+	for _, t := range s.Topics.WithUnreadQueues() {
+		config := t.Config()
+		isUnread := func(q *store.Queue) bool { return int32(q.ID()) >= config.ReadQueueNums && q.First() < q.Max() }
+		if len(names) < topicsMax && slices.ContainsFunc(s.Store.QueuesOf(t.Name()), isUnread) {
+			names = append(names, fmt.Sprintf("%s (queues %d to %d)", t.Name(), config.ReadQueueNums, config.WriteQueueNums-1))
+		}
+	}
+	if len(names) > 0 {
+		info["peregrineUnreadQueues"] = fmt.Sprintf("no consumer can read the messages of %s, because the topic has fewer read queues "+
+			`than write queues; raise them with "peregrine topic update TOPIC --queues NUMBER"`, strings.Join(names, ", "))
 	}
 }
 

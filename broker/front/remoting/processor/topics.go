@@ -53,12 +53,12 @@ func (s *service) setTopic(r *Request, h wire.CreateTopicRequestHeader, mapping 
 			return rejection.Reply()
 		}
 	}
-	if rejection := s.checkReadQueues(&config); rejection != nil {
-		return rejection.Reply()
+	rejection := s.fitReadQueues(&config)
+	if rejection == nil {
+		rejection = s.Topics.UpdateOrCreate(r.adminAccount(), config)
 	}
-	rejection := s.Topics.UpdateOrCreate(r.adminAccount(), config)
 	return s.replyToChange(r, rejection, "topic set by an administrator",
-		"topic", h.Topic, "read", h.ReadQueueNums, "write", h.WriteQueueNums, "perm", h.Perm)
+		"topic", h.Topic, "read", config.ReadQueueNums, "write", h.WriteQueueNums, "perm", h.Perm)
 }
 
 // updateTopicList serves UPDATE_AND_CREATE_TOPIC_LIST (18).
@@ -78,31 +78,43 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 		return failure(wire.ResponseSystemError, "the body lacks topicConfigList")
 	}
 	for i := range body.TopicConfigList {
-		if rejection := s.checkReadQueues(&body.TopicConfigList[i]); rejection != nil {
-			return rejection.Reply()
+		if rejection := s.fitReadQueues(&body.TopicConfigList[i]); rejection != nil {
+			return s.replyToChange(r, rejection, "")
 		}
 	}
 	rejection := s.Topics.UpdateOrCreateAll(r.adminAccount(), body.TopicConfigList)
 	return s.replyToChange(r, rejection, "topics set by an administrator", "topics", len(body.TopicConfigList))
 }
 
-// checkReadQueues rejects settings with which consumers could not read a queue that producers write
-// to, or in which an active group has unread messages. Such settings are rarely meant: "mqadmin
-// updateTopic" sets 8 queues unless it is given a number.
-func (s *service) checkReadQueues(config *wire.TopicConfig) *wire.Error {
-	name, readable := config.TopicName, config.ReadQueueNums
-	if readable >= 0 && config.WriteQueueNums > readable {
-		return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("topic %s would have writeQueueNums=%d and readQueueNums=%d, "+
-			"so some messages could never be read; give it as many read queues", names.Quote(name), config.WriteQueueNums, readable))
+// fitReadQueues gives a new topic as many read queues as write queues. It rejects settings that
+// would take from consumers a queue that producers write to, or in which an active group has unread
+// messages. Such settings are rarely meant: "mqadmin updateTopic" sets 8 queues unless it is given
+// a number.
+//
+// More write queues than read queues are the first step to grow an ordered topic. Their messages
+// are owed until the second step.
+func (s *service) fitReadQueues(config *wire.TopicConfig) *wire.Error {
+	name, topic := config.TopicName, s.Topics.Find(config.TopicName)
+	if config.ReadQueueNums < 0 {
+		return nil // the table rejects that
 	}
-	topic := s.Topics.Find(name)
-	if topic == nil || readable >= topic.Config().ReadQueueNums {
+	if topic == nil {
+		config.ReadQueueNums = max(config.ReadQueueNums, config.WriteQueueNums)
 		return nil
 	}
-	if group, id, isOwed := s.Progress.OwedInQueuesFrom(topic, message.QueueID(readable)); isOwed {
+	old, readable := topic.Config(), config.ReadQueueNums
+	if readable < min(old.ReadQueueNums, config.WriteQueueNums) {
+		return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("topic %s would have writeQueueNums=%d and readQueueNums=%d, "+
+			"so consumers would lose queues that producers write to; give it as many read queues", name, config.WriteQueueNums, readable))
+	}
+	kept, present := max(readable, config.WriteQueueNums), max(old.ReadQueueNums, old.WriteQueueNums)
+	if kept >= present {
+		return nil
+	}
+	if group, id, isOwed := s.Progress.OwedInQueuesFrom(topic, message.QueueID(kept)); isOwed {
 		return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("%d read queues would hide messages that group %s "+
 			"has yet to consume in queue %d of topic %s; keep %d read queues and lower only the write queues "+
-			"until the group has caught up, or delete the group", readable, group, id, name, topic.Config().ReadQueueNums))
+			"until the group has caught up, or delete the group", readable, group, id, name, present))
 	}
 	return nil
 }
