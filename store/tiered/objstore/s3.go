@@ -223,7 +223,14 @@ func (s *s3) deleteVersions(ctx context.Context, client *minio.Client, key strin
 	}
 	for deleted := ""; ; {
 		info, err := client.StatObject(ctx, s.bucket, key, minio.StatObjectOptions{})
-		if err != nil {
+		// Older Ceph answers 403 for a missing key if the right to list is limited to a prefix.
+		isMissingOrDenied := minio.ToErrorResponse(err).StatusCode == http.StatusForbidden
+		switch {
+		case isMissingOrDenied && deleted != "":
+			return nil
+		case isMissingOrDenied:
+			return remove("") // this response tells whether the deletion is denied
+		case err != nil:
 			return err
 		}
 		if info.VersionID == "" || info.VersionID == deleted {

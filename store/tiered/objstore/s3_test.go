@@ -258,3 +258,23 @@ func TestDeletionOfVersions(t *testing.T) {
 		testutil.Equal(t, fmt.Sprint(c.versions, " with ", c.status), fmt.Sprintf("deleted %v: %v", deleted, err), c.want)
 	}
 }
+
+func TestDeletionWhereAMissingKeyIsForbidden(t *testing.T) {
+	exists, mayDelete := true, true
+	s := openMock(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodHead && exists:
+			w.Header().Set("X-Amz-Version-Id", "v1")
+		case r.Method == http.MethodDelete && mayDelete:
+			exists = false
+			w.WriteHeader(http.StatusNoContent)
+		default:
+			refuse(w, http.StatusForbidden, "AccessDenied", "no")
+		}
+	}, "peregrine.tierRegion=us-west-2")
+	testutil.Must(t, s.Delete(t.Context(), "k/a"))
+	testutil.Equal(t, "whether the object exists", exists, false)
+	testutil.Must(t, s.Delete(t.Context(), "k/a"))
+	mayDelete = false
+	testutil.Contains(t, "the error without the right to delete", fmt.Sprint(s.Delete(t.Context(), "k/a")), "access denied")
+}
