@@ -66,6 +66,7 @@ func (s *simulation) joinWithFilter(t *topic) (leave func()) {
 		if joined.ok() && left.ok() && !s.isTroubled() && len(t.committed) > 0 && t.filteredAt.IsZero() {
 			t.filteredAt = time.Now()
 		}
+		s.announceProducer() // after a handover, a node repeats only the last heartbeat of a connection
 	}
 }
 

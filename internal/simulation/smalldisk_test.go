@@ -166,10 +166,16 @@ func (s *simulation) consumeUntilIdle(t *topic, group string) {
 }
 
 // awaitsDelivery reports whether a group is owed a pending message that the broker has yet to put
-// into its queue, although its time has come.
+// into its queue, although its time has come. Short delays count before that, because floods use
+// them, and their messages would fill the disk again after the catch-up.
 func (s *simulation) awaitsDelivery(m *sent, group string) bool {
-	isPending := m.pending != nil && !m.isPlaced() && m.never == "" && m.doubt == nil
-	return isPending && m.isReleased() && s.isKeptFor(m, group) && s.isTimeFor(m)
+	switch {
+	case m.pending == nil || m.isPlaced() || m.never != "":
+		return false
+	case !m.isReleased():
+		return m.pending.kind == delays && m.pending.delay < time.Minute
+	}
+	return m.doubt == nil && s.isKeptFor(m, group) && s.isTimeFor(m)
 }
 
 // failDelivery does what a push consumer does when its listener fails: it sends the message back,
