@@ -192,6 +192,9 @@ func (n *node) evict(p *process, e faultfs.Event) {
 func isCalledBy(name string) bool {
 	var stack [24]uintptr
 	callers := stack[:runtime.Callers(2, stack[:])]
+	// Lock only once, because watchProgress counts each lock.
+	functionNames.mu.Lock()
+	defer functionNames.mu.Unlock()
 	return slices.ContainsFunc(callers, func(pc uintptr) bool { return strings.Contains(functionNames.at(pc), name) })
 }
 
@@ -203,9 +206,8 @@ type nameCache struct {
 
 var functionNames = nameCache{names: map[uintptr]string{}}
 
+// at requires c.mu.
 func (c *nameCache) at(pc uintptr) string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	name, isKnown := c.names[pc]
 	if !isKnown {
 		frame, _ := runtime.CallersFrames([]uintptr{pc}).Next()
