@@ -38,32 +38,40 @@ type s3 struct {
 	endpoint       *url.URL
 	options        minio.Options
 	chain          *chain
-	// guessesRegion means that the region is from AWS_REGION. That is usually where the machine
-	// runs, and the bucket may be elsewhere.
+	// guessesRegion means that the region is from the environment. That is usually where the
+	// machine runs, and the bucket may be elsewhere.
 	guessesRegion bool
 	client        atomic.Pointer[minio.Client]
 }
 
 func newS3(c *config.Config, bucket, prefix string) (Store, error) {
-	endpoint, err := url.Parse(cmp.Or(c.TierEndpoint, "https://s3.amazonaws.com"))
+	// Without a region the library asks Amazon's global endpoint, which neither China nor a private
+	// network can use.
+	region := c.TierRegion
+	guessesRegion := region == "" && c.TierEndpoint == ""
+	if guessesRegion {
+		region = cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
+	}
+	endpoint, err := url.Parse(cmp.Or(c.TierEndpoint, amazonEndpoint(region)))
 	if err != nil {
 		return nil, err
 	}
-	s := &s3{bucket: bucket, endpoint: endpoint, chain: newChain()}
+	s := &s3{bucket: bucket, endpoint: endpoint, chain: newChain(), guessesRegion: guessesRegion}
 	if prefix != "" {
 		s.prefix = prefix + "/"
 	}
 	s.options = minio.Options{Secure: endpoint.Scheme == "https", MaxRetries: attemptsMax, Creds: credentials.New(s.chain),
 		BucketLookup: addressing(c.TierAddressing, endpoint, bucket)}
-
-	// Without a region the library asks Amazon's global endpoint, which neither China nor a private
-	// network can use.
-	region := c.TierRegion
-	if region == "" && c.TierEndpoint == "" {
-		region = os.Getenv("AWS_REGION")
-		s.guessesRegion = true
-	}
 	return s, s.useRegion(region)
+}
+
+// amazonEndpoint leaves it to the library to find the host of a region. The library lacks the
+// regions of the European Sovereign Cloud, and would send their requests to us-east-1.
+func amazonEndpoint(region string) string {
+	if strings.HasPrefix(region, "eusc-") {
+		return "https://s3." + region + ".amazonaws.eu"
+	}
+	return "https://s3.amazonaws.com"
 }
 
 // addressing translates peregrine.tierAddressing.

@@ -108,6 +108,11 @@ func TestWhereRequestsGo(t *testing.T) {
 		"AWS_REGION=ap-east-1":  "bucket.s3.ap-east-1.amazonaws.com/p/k/a in ap-east-1",
 		"AWS_REGION=cn-north-1": "bucket.s3.cn-north-1.amazonaws.com.cn/p/k/a in cn-north-1",
 
+		"AWS_DEFAULT_REGION=ap-east-1":                      "bucket.s3.ap-east-1.amazonaws.com/p/k/a in ap-east-1",
+		"AWS_REGION=us-west-2 AWS_DEFAULT_REGION=ap-east-1": "bucket.s3.us-west-2.amazonaws.com/p/k/a in us-west-2",
+		"AWS_REGION=eusc-de-east-1":                         "s3.eusc-de-east-1.amazonaws.eu/bucket/p/k/a in eusc-de-east-1",
+		"peregrine.tierRegion=eusc-de-east-1":               "s3.eusc-de-east-1.amazonaws.eu/bucket/p/k/a in eusc-de-east-1",
+
 		"AWS_REGION=ap-east-1 peregrine.tierRegion=us-west-2":       "bucket.s3.us-west-2.amazonaws.com/p/k/a in us-west-2",
 		"AWS_REGION=ap-east-1 peregrine.tierEndpoint=http://s3":     "s3/bucket/ in us-east-1, s3/bucket/p/k/a in eu-west-1",
 		"peregrine.tierEndpoint=https://s3.us-west-2.amazonaws.com": "bucket.s3.us-west-2.amazonaws.com/p/k/a in us-west-2",
