@@ -208,3 +208,32 @@ func TestUpgradeStopsNoSecondPod(t *testing.T) {
 		}
 	}
 }
+
+func TestUpgradeOfAWrongInstallationSaysToDeleteThePods(t *testing.T) {
+	const advice = "delete pod peregrine-0 peregrine-1 peregrine-2"
+	helm := interop.Need(t, "chart", func() (string, error) { return interop.CondaProgram("helm", "kubernetes-helm") })
+
+	// "helm template" leaves out the notes, so a copy of the chart has them in a template.
+	chart := filepath.Join(t.TempDir(), "chart")
+	interop.Must(t, os.CopyFS(chart, os.DirFS(interop.InRepository("deploy", "helm", "peregrine"))))
+	notes, err := os.ReadFile(filepath.Join(chart, "templates", "NOTES.txt"))
+	interop.Must(t, err)
+	wrapped := fmt.Sprintf(`{{ define "notes" }}%s{{ end }}
+{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: notes, annotations: {notes: {{ include "notes" . | quote }} } } }`, notes)
+	interop.Must(t, os.WriteFile(filepath.Join(chart, "templates", "notes.yaml"), []byte(wrapped), 0o644))
+
+	for _, c := range []struct {
+		states  map[string]string
+		advises bool
+	}{
+		{nil, false},
+		{map[string]string{"peregrine-2": "unready"}, false},
+		{map[string]string{"peregrine-0": "unready", "peregrine-1": "unready", "peregrine-2": "unready"}, true},
+	} {
+		out, err := interop.Command(chart, helm, "template", "peregrine", chart, "--set", "image.repository=peregrine,image.tag=test",
+			"--is-upgrade", "--dry-run=server", "--disable-openapi-validation", "--kubeconfig", mockKubernetes(t, c.states)).CombinedOutput()
+		if err != nil || strings.Contains(string(out), advice) != c.advises {
+			t.Errorf("%v: want the advice: %v, got the error %v and:\n%.400s", c.states, c.advises, err, out)
+		}
+	}
+}

@@ -126,25 +126,31 @@ never becomes ready, while the other pods go on serving everyone.
 {{- end }}
 {{- end }}
 
+{{/* The pods of a StatefulSet that are not ready. The argument is a list of the root and the name of the StatefulSet. */}}
+{{- define "peregrine.unreadyPods" }}
+{{- $unready := list }}
+{{- range $i := until 3 }}
+  {{- $name := printf "%s-%d" (last $) $i }}
+  {{- $pod := lookup "v1" "Pod" (first $).Release.Namespace $name }}
+  {{- $isReady := false }}
+  {{- range dig "status" "conditions" list $pod }}
+    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+  {{- end }}
+  {{- if or (not $isReady) (dig "metadata" "deletionTimestamp" "" $pod) }}
+    {{- $unready = append $unready $name }}
+  {{- end }}
+{{- end }}
+{{- toYaml $unready }}
+{{- end }}
+
 {{/*
 With podManagementPolicy Parallel, an update deletes pod 2 without regard to the other pods or to the disruption budget. If pod 0 or 1
-is down, sends would fail. An update while pod 2 itself is down stops no further pod, and is how a wrong value is corrected.
+is down, sends would fail. An update while pod 2 itself is down stops no further pod.
 */}}
 {{- define "peregrine.checkReadyPods" }}
 {{- if not .Values.upgradeWithUnreadyPods }}
   {{- range $broker := include "peregrine.brokers" . | fromYamlArray }}
-    {{- $unready := list }}
-    {{- range $i := until 3 }}
-      {{- $name := printf "%s-%d" $broker.set $i }}
-      {{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
-      {{- $isReady := false }}
-      {{- range dig "status" "conditions" list $pod }}
-        {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
-      {{- end }}
-      {{- if or (not $isReady) (dig "metadata" "deletionTimestamp" "" $pod) }}
-        {{- $unready = append $unready $name }}
-      {{- end }}
-    {{- end }}
+    {{- $unready := include "peregrine.unreadyPods" (list $ $broker.set) | fromYamlArray }}
     {{- if and $.Release.IsUpgrade $unready (not (has (print $broker.set "-2") $unready)) }}
       {{- fail (printf "the upgrade would stop %s-2 while %s is not ready, so sends would fail. Nothing was changed. Repeat this command when all pods are ready, or accept the pause with --set upgradeWithUnreadyPods=true" $broker.set (first $unready)) }}
     {{- end }}
