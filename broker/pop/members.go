@@ -50,14 +50,20 @@ func (p *search) findOthers() {
 	if p.r.Filter == nil || p.r.Filter.All() {
 		return
 	}
+	var isListed map[*filter.Matcher]bool
 	p.sub.s.o.Clients.LookupGroup(p.sub.groupName).EachFilter(p.sub.topic, func(conn clients.ConnID, declared *filter.Subscription) {
 		f := p.sub.filters[conn]
 		if f == nil && declared != nil {
 			f = &declared.Matcher
 		}
-		if f != nil && !p.r.Filter.Covers(f) && !slices.Contains(p.others, f) {
-			p.others = append(p.others, f)
+		if f == nil || p.r.Filter.Covers(f) || isListed[f] {
+			return
 		}
+		if isListed == nil {
+			isListed = map[*filter.Matcher]bool{}
+		}
+		isListed[f] = true
+		p.others = append(p.others, f)
 	})
 	// The expressions of other members may be unparsed, and too costly for an event loop.
 	if p.mode == store.NonBlocking && slices.ContainsFunc(p.others, (*filter.Matcher).IsSQL) {
