@@ -424,6 +424,26 @@ func TestDiskThatIsFullOfRetriesDrains(t *testing.T) {
 	})
 }
 
+// A former slave can be in the same state, since its disk may be fuller than its master's.
+func TestDiskThatAnotherProgramHasFilledBeyondTheShareOfDeliveriesDrains(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		const diskBytes = 32 << 20
+		disk := faultfs.New()
+		disk.SetCapacity(diskBytes, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false", "messageDelayLevel=10m"))
+		b.Admin.CreateTopic("T", 1)
+		var sent int64
+		for ; b.Admin.Send(SendHeader("T", 0, "DELAY\x011\x02"), make([]byte, 7900)).Code == 0; sent++ {
+			time.Sleep(10 * time.Millisecond)
+		}
+		disk.SetCapacity(diskBytes, diskBytes/100*7)
+		time.Sleep(time.Hour)
+		testutil.Equal(t, "the delivered messages", int64(b.Store.Queue("T", 0).Max()), sent)
+		b.Connect().MustSend(SendHeader("T", 0, ""), make([]byte, 50_000))
+	})
+}
+
 func TestGroupCanBeDeletedWhileAllReplicasAreFull(t *testing.T) {
 	t.Parallel()
 	master, slave := Start(t, AsReplica(), With(pendingSettings...), With("allAckInSyncStateSet=true")).Pair()

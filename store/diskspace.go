@@ -162,7 +162,7 @@ func (s *Store) checkDisk() {
 	s.diskUnknown = false
 	s.usedPct.Store(int64(worst.pct))
 	s.noteRoom(allocated, &worst)
-	s.log.SetRoomPast(worst.past)
+	s.log.SetRoomPast(worst.past, s.creditForDeliveries(&worst))
 	if worst.needsPass() {
 		s.cleaner.makeSpace()
 	}
@@ -180,6 +180,30 @@ func (s *Store) checkDisk() {
 		s.log.SetDiskFull(nil)
 	}
 }
+
+// creditForDeliveries returns by how much deliveries may exceed their share of the disk. A master
+// can find that share used up before it has delivered anything: it may have copied that much as a
+// slave, or another program may have taken the space. If all that it owes are due messages, only
+// their delivery can free a file. The credit is fixed until retries are accepted again.
+func (s *Store) creditForDeliveries(disk *diskUse) int64 {
+	if disk.past.Retries >= 0 || s.log.IsReplica() {
+		s.deliveryCredit = noCredit
+		return 0
+	}
+	if s.deliveryCredit != noCredit {
+		return s.deliveryCredit
+	}
+	// gain is a little more than that for which facts.canMove moves a file. The second step of the
+	// allocation is for the records that are written beside the deliveries.
+	gain, step := s.set.SegmentBytes/16*3, base.AllocationEnd(1, s.set.SegmentBytes)
+	s.deliveryCredit = 0
+	if disk.past.Deliveries < max(gain, step) {
+		s.deliveryCredit = max(min(gain+2*step, disk.moveRoom/2)-disk.past.Deliveries, 0)
+	}
+	return s.deliveryCredit
+}
+
+const noCredit = -1
 
 // noteRoom turns a measurement into a limit for the log and the expected index together, so that
 // Room follows the appends between ticks.

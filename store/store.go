@@ -74,6 +74,7 @@ type Store struct {
 	// Results of the last disk check. Owned by tickLoop once Open has returned.
 	diskFull, diskUnknown bool
 	exceeded              base.DiskLimit // the limit that set diskFull
+	deliveryCredit        int64          // see creditForDeliveries
 	usedPct               atomic.Int64   // -1 if unknown
 	roomEnd               atomic.Int64   // see Room
 	diskBytes             atomic.Int64   // likewise
@@ -139,6 +140,7 @@ func open(
 	// queues.
 	dir.Layout = nil
 	s.cleaner = newCleaner(s)
+	s.deliveryCredit = noCredit
 	// A fast producer can cross both limits of a small disk between two ticks.
 	s.log.OnAllocation = s.checkGrowth
 	s.log.Prime()

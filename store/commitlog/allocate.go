@@ -33,6 +33,7 @@ type allocator struct {
 	needed atomic.Int64      // the furthest log offset that an append has waited for, even in vain
 	// These are the same for the last record that had at least this priority.
 	retrying, draining, urgent atomic.Int64
+	deliveryCredit             atomic.Int64 // see CommitLog.SetRoomPast
 	// pastLimit is how much has been allocated for urgent records since both disk limits were
 	// reached.
 	pastLimit int64
@@ -254,7 +255,7 @@ func (a *allocator) roomPast(limit base.DiskLimit, dir string, end message.PhyOf
 	u, _ := a.l.fsys.DiskUsage(dir) // unknown usage passes, as in DiskLimit.Check
 	room := limit.Past(u, a.l.set.SegmentBytes, a.l.IsReplica())
 	if int64(end) < a.draining.Load() {
-		return room.Deliveries
+		return room.Deliveries + a.deliveryCredit.Load()
 	}
 	return room.Retries
 }

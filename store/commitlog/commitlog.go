@@ -362,10 +362,12 @@ func (l *CommitLog) SetDispatchError(err error) {
 }
 
 // SetRoomPast passes on a measurement of the disk. Records whose room is used up must leave even
-// the allocated space alone, because records of a higher priority have paid for it.
-func (l *CommitLog) SetRoomPast(room base.RoomPast) {
+// the allocated space alone, because records of a higher priority have paid for it. Deliveries
+// may exceed their room by a credit.
+func (l *CommitLog) SetRoomPast(room base.RoomPast, credit int64) {
+	l.alloc.deliveryCredit.Store(credit)
 	l.refusesRetries.Store(room.Retries < 0)
-	l.refusesDeliveries.Store(room.Deliveries < 0)
+	l.refusesDeliveries.Store(room.Deliveries+credit < 0)
 }
 
 // SetDiskFull rejects appends with err until it is called with nil.
