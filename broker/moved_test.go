@@ -153,6 +153,26 @@ func TestNewReplicaAndBackupHaveTheMovedMessages(t *testing.T) {
 	expect(slave)
 }
 
+func TestSlaveTakesNoSecondCopyOfWhatItsMasterHasMoved(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsReplica(), With(pendingSettings...), WithLightQueues()).Pair()
+	for _, topic := range []string{"T", "Tx", "Filler"} {
+		master.Admin.CreateTopic(topic, 1)
+	}
+	expect := leaveAllKinds(master)
+	testutil.Eventually(t, "the slave's log", func() bool { return slave.Store.Flushed() >= master.Store.Wrote() })
+	fillDisk(master.Disk.(*faultfs.FS), 87)
+	expectMoved(master)
+
+	slave.Parts().State.LoseHistory("a test")
+	testutil.Eventually(t, "the snapshot", func() bool { return len(slave.Controller.Reopen) > 0 })
+	slave.Restart(slave.Disk)
+	testutil.Equal(t, "the slave's moved bytes", slave.Store.Retention().MovedBytes, 0)
+	master.Shutdown()
+	slave.Promote(2, 2)
+	expect(slave)
+}
+
 // The master still has the messages in its log, so its snapshot lacks them.
 func TestSlaveWithAFullerDiskKeepsItsMovedMessagesThroughASnapshot(t *testing.T) {
 	t.Parallel()

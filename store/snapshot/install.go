@@ -250,13 +250,16 @@ const ownMovedName = "own-moved"
 // replica has a log of its own, which may begin later than its master's. The master's moved records
 // would then lack the records in between.
 func (d Dir) markOwnMoved() error {
-	entries, err := base.ReadDirIfExists(d.FS, d.path(format.MovedDirName))
-	hasRecords := slices.ContainsFunc(entries, func(e sysio.Info) bool {
-		_, ok := format.ParseFileName(e.Name)
-		return ok
-	})
-	if err != nil || !hasRecords {
+	if hasOwn, err := d.hasMovedRecords(); err != nil || !hasOwn {
 		return err
 	}
 	return sysio.ReplaceWith(d.FS, d.path(stageName, ownMovedName), sysio.FileMode, nil)
+}
+
+func (d Dir) hasMovedRecords() (bool, error) {
+	entries, err := base.ReadDirIfExists(d.FS, d.path(format.MovedDirName))
+	return slices.ContainsFunc(entries, func(e sysio.Info) bool {
+		_, ok := format.ParseFileName(e.Name)
+		return ok
+	}), err
 }

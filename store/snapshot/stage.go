@@ -4,14 +4,18 @@ import (
 	"bufio"
 	"cmp"
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"math"
 	"os"
+	"path"
 	"path/filepath"
 	"strconv"
 
+	"peregrine/internal/message"
 	"peregrine/internal/sysio"
+	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
 
@@ -76,18 +80,50 @@ func (d Dir) RequestDiscard() error {
 type Staged struct {
 	*Manifest
 	dir Dir
+	// omittedFrom is the lowest name of the moved files that were left out, or unlimited.
+	omittedFrom message.PhyOffset
 }
+
+const unlimited = message.PhyOffset(math.MaxInt64)
 
 // stager writes the files of a stream.
 type stager struct {
-	dir   Dir
-	count int
-	file  sysio.File // the last one; nil before the first
+	dir                    Dir
+	omitsFrom, omittedFrom message.PhyOffset // see StageBeside and Staged
+	files                  []Entry           // without those that were left out
+	file                   sysio.File        // the last one; nil before the first, and for a file that is left out
 }
 
 // Stage writes a stream to the staging directory, in place of any earlier one. It calls accept with
 // the header, and gives up if that fails. After an error nothing is left.
-func (d Dir) Stage(r io.Reader, p Purpose, accept func(Header) error) (_ *Staged, err error) {
+func (d Dir) Stage(r io.Reader, p Purpose, accept func(Header) error) (*Staged, error) {
+	return d.stage(r, p, unlimited, accept)
+}
+
+// StageBeside is Stage for a replica whose log begins at logStart. It leaves out the moved files
+// whose records the replica has itself, since a second copy of them may not fit on its disk. Call
+// CheckMoved before Commit.
+func (d Dir) StageBeside(r io.Reader, logStart message.PhyOffset, accept func(Header) error) (*Staged, error) {
+	hasOwn, err := d.hasMovedRecords()
+	if err != nil {
+		return nil, err
+	}
+	if hasOwn {
+		logStart = 0
+	}
+	return d.stage(r, ForReplica, logStart, accept)
+}
+
+// CheckMoved fails if the replica no longer has the records of the moved files that were left out.
+func (s *Staged) CheckMoved(logStart message.PhyOffset) error {
+	hasOwn, err := s.dir.hasMovedRecords()
+	if err == nil && !hasOwn && logStart > s.omittedFrom {
+		return fmt.Errorf("this replica's log now begins at %d, so it needs the master's moved messages from %d on", logStart, s.omittedFrom)
+	}
+	return err
+}
+
+func (d Dir) stage(r io.Reader, p Purpose, omitsFrom message.PhyOffset, accept func(Header) error) (_ *Staged, err error) {
 	if err := d.Unstage(); err != nil {
 		return nil, err
 	}
@@ -100,9 +136,13 @@ func (d Dir) Stage(r io.Reader, p Purpose, accept func(Header) error) (_ *Staged
 	// millions of queues.
 	err = d.writeStream(queuesName, func(w io.Writer) error {
 		queues := NewWriter(w, Header{})
-		s := &stager{dir: d}
+		s := &stager{dir: d, omitsFrom: omitsFrom, omittedFrom: unlimited}
 		m, err := decode(r, visitor{purpose: p, header: accept, file: s.begin, data: s.write, queue: queues.Queue})
+		if err == nil {
+			m.Files = s.files
+		}
 		staged.Manifest = m
+		staged.omittedFrom = s.omittedFrom
 		return cmp.Or(err, s.finish(), queues.End(0, 0))
 	})
 	if err != nil {
@@ -135,16 +175,24 @@ func (s *stager) begin(e Entry) error {
 	if err := s.finish(); err != nil {
 		return err
 	}
-	file, err := s.dir.FS.OpenFile(s.dir.stagedPath(s.count), os.O_RDWR|os.O_CREATE|os.O_EXCL, modeOf(e.Path))
+	start, isNumbered := format.ParseFileName(path.Base(e.Path))
+	if isNumbered && path.Dir(e.Path) == format.MovedDirName && message.PhyOffset(start) >= s.omitsFrom {
+		s.omittedFrom = min(s.omittedFrom, message.PhyOffset(start))
+		return nil
+	}
+	file, err := s.dir.FS.OpenFile(s.dir.stagedPath(len(s.files)), os.O_RDWR|os.O_CREATE|os.O_EXCL, modeOf(e.Path))
 	if err != nil {
 		return err
 	}
 	s.file = file
-	s.count++
+	s.files = append(s.files, e)
 	return file.Truncate(e.Size)
 }
 
 func (s *stager) write(offset int64, content []byte) error {
+	if s.file == nil {
+		return nil
+	}
 	_, err := s.file.WriteAt(content, offset)
 	return err
 }

@@ -95,7 +95,7 @@ func (r *Replica) Fetch(ctx context.Context, m Master, history string) (err erro
 			err = errors.Join(err, r.dir.Unstage())
 		}
 	}()
-	staged, err := r.dir.Stage(r.open(ctx, m), snapshot.ForReplica, func(h snapshot.Header) error {
+	staged, err := r.dir.StageBeside(r.open(ctx, m), r.logStart(), func(h snapshot.Header) error {
 		r.retainFrom.Store(int64(h.From))
 		return r.checkStart(h)
 	})
@@ -110,11 +110,19 @@ func (r *Replica) Fetch(ctx context.Context, m Master, history string) (err erro
 	}
 	// Check the start of the log again, since retention may have been deleting files during the
 	// download.
-	if err := r.checkStart(staged.Header); err != nil {
+	if err := errors.Join(r.checkStart(staged.Header), staged.CheckMoved(r.Store.MinPhy())); err != nil {
 		return err
 	}
 	r.Logger.Info("snapshot fetched", "history", staged.History, "files", len(staged.Files), "end", int64(staged.End))
 	return staged.Commit()
+}
+
+// logStart returns where the log begins, or store.Unlimited while that is open because it is empty.
+func (r *Replica) logStart() message.PhyOffset {
+	if first := r.Store.MinPhy(); first < r.Store.Wrote() {
+		return first
+	}
+	return store.Unlimited
 }
 
 func (r *Replica) countFailure(ctx context.Context) {
