@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"peregrine/store/backup"
 	"peregrine/wire"
@@ -22,6 +23,11 @@ func (s *simulation) restoreBackup(step) {
 	disk.SetCapacity(diskBytes, 0) // while it holds the backup too
 	_, err := backup.Save(context.Background(), backup.Options{FS: disk, Dir: dir, Broker: brokerName, Master: backupSource{s},
 		Progress: func(int64, int64) {}, Warn: func(err error) { s.trace.printf("  %v", err) }})
+	// docs/reference/backups.md: "A run fails if the log has a corrupt range".
+	if err != nil && s.trace.sawCorruption() && strings.Contains(err.Error(), "is corrupt") {
+		s.trace.printf("  %v", err)
+		return
+	}
 	if err != nil {
 		s.fail("failed backup", "%v", err)
 	}
