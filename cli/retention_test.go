@@ -183,7 +183,9 @@ func TestOrderOfACreatedGroupIsLeftToItsSubscriptionUnlessItIsChosen(t *testing.
 	s.expect("apply --yes -f "+file, exit.OK, "2 changes")
 	s.expect("apply -f "+file, exit.OK, "no change")
 
-	for group, want := range map[string]bool{"open": true, "applied": true, "unordered": false, "changed": false, "appliedUnordered": false} {
+	for group, want := range map[string]bool{
+		"open": true, "applied": true, "unordered": false, "changed": false, "appliedUnordered": false,
+	} {
 		response := s.call(wire.RequestGetSubscriptionGroupConfig, wire.GroupRequestHeader{Group: group}, "")
 		var config wire.SubscriptionGroupConfig
 		s.check(wire.DecodeBody(response.Body, &config))

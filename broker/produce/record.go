@@ -149,7 +149,8 @@ func (b *Batch) delayElement(m *store.Message) (err *wire.Error) {
 	send.props = b.element
 	send.props.half = false // a forwarded message still has TRAN_MSG
 	if send.props.isTimer() {
-		if send.props.due, err = b.s.timerDue(m.Properties); err != nil {
+		send.props.due, err = b.s.timerDue(m.Properties)
+		if err != nil {
 			return err
 		}
 	}

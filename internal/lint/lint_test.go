@@ -55,6 +55,10 @@ func sources(t *testing.T, extensions ...string) (lines []line) {
 	return lines
 }
 
+// traitsTag does not count towards the width, whose limit is there to keep a key's description
+// short.
+var traitsTag = regexp.MustCompile(` traits:"[^"]*"`)
+
 func TestFileSizeAndLineWidth(t *testing.T) {
 	for _, l := range sources(t, ".go") {
 		if l.number == fileLinesMax+1 {
@@ -64,7 +68,7 @@ func TestFileSizeAndLineWidth(t *testing.T) {
 		if strings.HasPrefix(strings.TrimLeft(l.text, "\t"), "// ") {
 			limit = commentWidthMax
 		} else if strings.Contains(l.text, " `key:\"") || strings.Contains(l.text, " `metric:\"") {
-			limit = 200 // a struct tag cannot be wrapped
+			limit = 200 + len(traitsTag.FindString(l.text)) // a struct tag cannot be wrapped
 		}
 		if width := utf8.RuneCountInString(l.text) + 3*strings.Count(l.text, "\t"); width > limit {
 			t.Errorf("%s: %d columns, limit %d", l, width, limit)

@@ -231,7 +231,8 @@ func TestUpgradeOfAWrongInstallationSaysToDeleteThePods(t *testing.T) {
 		{map[string]string{"peregrine-0": "unready", "peregrine-1": "unready", "peregrine-2": "unready"}, true},
 	} {
 		out, err := interop.Command(chart, helm, "template", "peregrine", chart, "--set", "image.repository=peregrine,image.tag=test",
-			"--is-upgrade", "--dry-run=server", "--disable-openapi-validation", "--kubeconfig", mockKubernetes(t, c.states)).CombinedOutput()
+			"--is-upgrade", "--dry-run=server", "--disable-openapi-validation",
+			"--kubeconfig", mockKubernetes(t, c.states)).CombinedOutput()
 		if err != nil || strings.Contains(string(out), advice) != c.advises {
 			t.Errorf("%v: want the advice: %v, got the error %v and:\n%.400s", c.states, c.advises, err, out)
 		}

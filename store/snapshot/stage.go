@@ -118,7 +118,8 @@ func (d Dir) StageBeside(r io.Reader, logStart message.PhyOffset, accept func(He
 func (s *Staged) CheckMoved(logStart message.PhyOffset) error {
 	hasOwn, err := s.dir.hasMovedRecords()
 	if err == nil && !hasOwn && logStart > s.omittedFrom {
-		return fmt.Errorf("this replica's log now begins at %d, so it needs the master's moved messages from %d on", logStart, s.omittedFrom)
+		return fmt.Errorf("this replica's log now begins at %d, so it needs the master's moved messages from %d on",
+			logStart, s.omittedFrom)
 	}
 	return err
 }

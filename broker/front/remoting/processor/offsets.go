@@ -173,8 +173,8 @@ func (s *service) updateOffset(r *Request) wire.Reply {
 	if s.isStaleCommit(r, group, topic, &h) {
 		s.Logger.Warn("rejected a consumer offset that may be from before its queue became shorter", "group", group.Name(),
 			"topic", topic.Name(), "queue", h.QueueID, "offset", h.CommitOffset, "remote", r.Remote)
-		return reply(wire.ResponseSystemError, "the offset is not stored, because this broker has not given it to the group, and it may be "+
-			`from before the queue became shorter; to move the group, use "peregrine group seek" or "mqadmin resetOffsetByTime"`)
+		return reply(wire.ResponseSystemError, "the offset is not stored, because this broker has not given it to the group, "+
+			`and it may be from before the queue became shorter; to move the group, use "peregrine group seek"`)
 	}
 	// Use adminAccount, which holds a Super user to no share. A slave passes on the commits of all
 	// tenants as one Super user.
