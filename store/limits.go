@@ -22,6 +22,9 @@ const (
 	// movedReadCostBytes more, so that very small messages take no more time than large messages.
 	movedQueryBytesMax = 64 << 20
 	movedReadCostBytes = 1 << 10
+	// confirmPauseMax is the longest of the doubling pauses in which retention waits for the
+	// slaves.
+	confirmPauseMax = 512 * time.Millisecond
 	// unreadableMax is for how long the reads of an owed record must fail before it is given up.
 	unreadableMax = time.Minute
 	// smallMovedFileBytes is the size below which moved files are joined.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"iter"
 	"sync/atomic"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/store/internal/base"
@@ -137,14 +138,25 @@ func (s *Store) BacklogStarts() (map[*Queue]message.QueueOffset, error) {
 }
 
 // syncSuccessors makes the records durable that have ended pending messages, such as the delivered
-// copy of a delayed one. A power cut must not take the copy after its source has been deleted.
+// copy of a delayed one. Neither a power cut nor a failover must take the copy after its source has
+// been deleted. A slave acts only on confirmed records anyway.
 func (s *Store) syncSuccessors() error {
 	if len(s.cleaner.backlogs.all()) == 0 {
 		return nil
 	}
-	_, err := s.log.Sync(s.Wrote())
-	return err
+	end := s.Wrote()
+	if _, err := s.log.Sync(end); err != nil {
+		return err
+	}
+	for pause := time.Millisecond; s.log.ConfirmLimit() < end && !s.log.IsReplica(); pause *= 2 {
+		if pause > confirmPauseMax || !s.cleaner.pause(pause) {
+			return errUnconfirmed
+		}
+	}
+	return nil
 }
+
+var errUnconfirmed = errors.New("too few replicas have the newest records of the log")
 
 // firstOwed returns the log offset of the first message of b that the tier lacks, or Unlimited. If
 // a unit cannot be read, it assumes the worst, which is the start of the log.

@@ -83,7 +83,14 @@ func (c *cleaner) deleteUnlessOwed(f *format.Segment, known facts) bool {
 		known.moveRoom = 0
 	}
 	v := decide(known)
-	if v.deletes && !c.moveAndReport(f, claimsOf(portions, allKinds&^v.givesUp)) {
+	var claims []*claim
+	if v.deletes {
+		claims = claimsOf(portions, allKinds&^v.givesUp)
+		if c.s.syncSuccessors() != nil {
+			return false
+		}
+	}
+	if v.deletes && !c.moveAndReport(f, claims) {
 		known.moveRoom = 0
 		v = decide(known)
 		// Without room, decide deletes only what it need not move. But the failure may be brief, so
@@ -92,9 +99,6 @@ func (c *cleaner) deleteUnlessOwed(f *format.Segment, known facts) bool {
 	}
 	if !v.deletes {
 		c.noteKept(f, portions)
-		return false
-	}
-	if c.s.syncSuccessors() != nil {
 		return false
 	}
 	c.noteLost(f.Path, v.givesUp, portions, func(p portion) int64 { return p.count(p.from, p.to) })

@@ -17,8 +17,8 @@ type sweeper struct {
 	// mayGiveUp lets the oldest owed messages go too, as far as pressure.mayGiveUp allows.
 	mayGiveUp bool
 
-	isSettled  bool // see settle
-	hasChanged bool // a file was replaced or deleted
+	areServicesReady bool // see settle
+	hasChanged       bool // a file was replaced or deleted
 
 	// The consecutive files that will be joined, and the entries that they keep.
 	files []*moved.File
@@ -217,16 +217,13 @@ func (s *sweeper) flush() error {
 	return s.s.moved.Rewrite(s.s.loops.Context(), files, kept)
 }
 
-// settle precedes the first deletion. It makes durable what has ended the messages that go, such as
-// the delivery of a delayed message, so that no crash brings back the need for them.
+// settle precedes each deletion. It makes durable what has ended the messages that go, such as the
+// delivery of a delayed message, so that no crash brings back the need for them.
 func (s *sweeper) settle() error {
-	if s.isSettled {
-		return nil
-	}
-	if s.retainedFrom() < s.s.MinPhy() {
+	if !s.areServicesReady && s.retainedFrom() < s.s.MinPhy() {
 		return errServiceIsRecovering
 	}
-	s.isSettled = true
+	s.areServicesReady = true
 	return s.s.syncSuccessors()
 }
 
