@@ -93,7 +93,7 @@ func (s *sweeper) visit(f *moved.File, end message.PhyOffset) error {
 	if err != nil {
 		return err
 	}
-	portions := s.portionsIn(runs, end)
+	portions := s.portionsIn(runs, f.Start, end)
 	claims := claimsOf(portions, allKinds)
 	givesUp := noKinds
 	if s.mayGiveUp {
@@ -140,11 +140,16 @@ func isWorthRewriting(fileBytes, keptBytes int64, p pressure) bool {
 // smallFileBytes is the size below which files are joined, so that their number stays small.
 func (s *sweeper) smallFileBytes() int64 { return min(s.s.set.SegmentBytes/8, smallMovedFileBytes) }
 
-// portionsIn returns the parts of the backlogs that lie within the runs of a file.
-func (s *sweeper) portionsIn(runs []moved.Run, end message.PhyOffset) (portions []portion) {
+// portionsIn returns the parts of the backlogs that lie within the runs of a file, and that the
+// tier lacks. The tier can have them by now, since a slave does not wait for its master's upload.
+func (s *sweeper) portionsIn(runs []moved.Run, start, end message.PhyOffset) (portions []portion) {
+	tier := s.s.tier.Load()
+	isUploaded := tier != nil && end <= s.s.uploaded() && start >= (*tier).GaplessFrom()
 	for _, r := range runs {
 		for _, b := range s.backlogs[r.Name] {
-			if from := max(b.From, b.Queue.First(), r.First); from < r.End && !s.isPassedOnMaster(b, end) {
+			from := max(b.From, b.Queue.First(), r.First)
+			isSafeInTier := isUploaded && (*tier).Holds(b.Queue, from)
+			if from < r.End && !s.isPassedOnMaster(b, end) && !isSafeInTier {
 				portions = append(portions, portion{b, from, r.End})
 			}
 		}

@@ -21,6 +21,8 @@ type Tier interface {
 	// Uploaded returns the end of the uploaded log. Retention keeps the files that reach it, unless
 	// the disk limit may delete them and UploadNow returns false.
 	Uploaded() message.PhyOffset
+	// GaplessFrom returns the offset from which the uploaded log has no gap.
+	GaplessFrom() message.PhyOffset
 	// UploadNow asks for an upload ahead of the interval, and reports whether one can be expected.
 	UploadNow() bool
 	// Holds reports whether the tier serves the uploaded messages of q from an offset on.

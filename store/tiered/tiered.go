@@ -363,6 +363,9 @@ func (s *Service) Err() error {
 // Uploaded implements store.Tier.
 func (s *Service) Uploaded() message.PhyOffset { return message.PhyOffset(s.saved.uploaded.Load()) }
 
+// GaplessFrom implements store.Tier.
+func (s *Service) GaplessFrom() message.PhyOffset { return message.PhyOffset(s.last().Since) }
+
 // TombstonesKnown implements store.Tier.
 func (s *Service) TombstonesKnown() message.PhyOffset {
 	snap := s.last().Snap
