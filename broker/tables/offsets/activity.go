@@ -47,6 +47,15 @@ func (t *Table) ReviewActivity(hasMember func(group, topic string) bool) {
 	}
 }
 
+// renewIfInactive saves the new time of a pair together with the commit that makes it active again.
+// If the time waited for ReviewActivity, a crash could leave the offset without it, and the group's
+// backlog would be deleted. It requires p.mu.
+func (t *Table) renewIfInactive(p *pair) {
+	if now := t.now(); p.isUsed && p.activeAt != 0 && now-p.activeAt > 2*activityStep {
+		t.setActiveAt(p, now)
+	}
+}
+
 // SkipDowntime moves the times of activity forward by the time for which the broker was stopped. No
 // consumer could connect meanwhile, so that time says nothing about the groups.
 func (t *Table) SkipDowntime(downtime message.Millis) {
@@ -153,6 +162,7 @@ func (t *Table) keysByActivity() map[message.Millis][]string {
 	t.scan(func(p Pair) {
 		p.offsets.mu.Lock()
 		defer p.offsets.mu.Unlock()
+		t.renewIfInactive(p.offsets)
 		if at := p.offsets.activeAt; at != 0 {
 			keys[at] = append(keys[at], p.Topic+"@"+p.Group)
 		}

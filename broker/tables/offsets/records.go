@@ -250,6 +250,8 @@ func (t *Table) appendPair(entries []statelog.Entry, p *pair) []statelog.Entry {
 		return entries
 	}
 
+	t.renewIfInactive(p)
+
 	// Write no record for the forward progress of a user who has written too many state records.
 	// The offsets still reach the file. After a failover the group repeats more messages, but skips
 	// none.
