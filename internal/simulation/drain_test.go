@@ -50,6 +50,10 @@ func (s *simulation) undoDrains() {
 	for _, n := range s.cluster.nodes {
 		if n.isLeaving() {
 			s.requestDrain(n, new(false))
+			// A handover that the node has already asked a controller for cannot be taken back.
+			if n == s.cluster.master() {
+				s.pause(s.cluster.drainLimit())
+			}
 		}
 	}
 }
