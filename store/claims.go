@@ -18,8 +18,7 @@ type portion struct {
 // portionsInLog returns the parts of some backlogs that are in the log range [start, end), and that
 // the tier lacks.
 func (s *Store) portionsInLog(list []Backlog, start, end message.PhyOffset) (portions []portion, _ error) {
-	tier := s.tier.Load()
-	uploaded := tier != nil && end <= s.uploaded()
+	tier := s.tierWith(start, end)
 	for _, b := range list {
 		q := b.Queue
 		last := q.Max()
@@ -36,7 +35,7 @@ func (s *Store) portionsInLog(list []Backlog, start, end message.PhyOffset) (por
 		switch {
 		case err != nil && !q.Gone():
 			return nil, err
-		case err != nil, from == to, uploaded && (*tier).Holds(q, from):
+		case err != nil, from == to, tier != nil && tier.Holds(q, from):
 		default:
 			portions = append(portions, portion{b, from, to})
 		}

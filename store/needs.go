@@ -169,15 +169,20 @@ func (s *Store) firstOwed(b Backlog) message.PhyOffset {
 		return x.FirstPhy
 	}
 	from := max(b.From, q.Min())
-	var err error
-	if tier := s.tier.Load(); tier != nil && from < last && (*tier).Holds(q, from) {
-		from, err = q.SearchNearEnd(from, last, s.uploaded())
-	}
-	if err == nil && from >= last {
+	if from >= last {
 		return Unlimited
 	}
-	first, readErr := q.LogUnitAt(from)
-	if err != nil || readErr != nil {
+	first, err := q.LogUnitAt(from)
+	if tier := s.tierWith(first.Phy, first.Phy); err == nil && tier != nil && tier.Holds(q, from) {
+		from, err = q.SearchNearEnd(from, last, s.uploaded())
+		if err == nil && from >= last {
+			return Unlimited
+		}
+		if err == nil {
+			first, err = q.LogUnitAt(from)
+		}
+	}
+	if err != nil {
 		return s.MinPhy()
 	}
 	return max(first.Phy, s.MinPhy())

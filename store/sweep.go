@@ -143,12 +143,11 @@ func (s *sweeper) smallFileBytes() int64 { return min(s.s.set.SegmentBytes/8, sm
 // portionsIn returns the parts of the backlogs that lie within the runs of a file, and that the
 // tier lacks. The tier can have them by now, since a slave does not wait for its master's upload.
 func (s *sweeper) portionsIn(runs []moved.Run, start, end message.PhyOffset) (portions []portion) {
-	tier := s.s.tier.Load()
-	isUploaded := tier != nil && end <= s.s.uploaded() && start >= (*tier).GaplessFrom()
+	tier := s.s.tierWith(start, end)
 	for _, r := range runs {
 		for _, b := range s.backlogs[r.Name] {
 			from := max(b.From, b.Queue.First(), r.First)
-			isSafeInTier := isUploaded && (*tier).Holds(b.Queue, from)
+			isSafeInTier := tier != nil && tier.Holds(b.Queue, from)
 			if from < r.End && !s.isPassedOnMaster(b, end) && !isSafeInTier {
 				portions = append(portions, portion{b, from, r.End})
 			}

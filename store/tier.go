@@ -111,6 +111,15 @@ func (s *Store) uploaded() message.PhyOffset {
 	return Unlimited
 }
 
+// tierWith returns the tier if it has got the whole log from start to end, and otherwise nil.
+// Another replica may have left a gap in the tier where this broker still has its log.
+func (s *Store) tierWith(start, end message.PhyOffset) Tier {
+	if tier := s.tier.Load(); tier != nil && end <= s.uploaded() && start >= (*tier).GaplessFrom() {
+		return *tier
+	}
+	return nil
+}
+
 // SetTierOff notes that the store has had a tier which is not configured now, and may get it back.
 func (s *Store) SetTierOff() { s.tierOff.Store(true) }
 
