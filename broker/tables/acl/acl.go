@@ -99,6 +99,7 @@ type Table struct {
 	revoked []string   // see AddConfigured
 	// usersBytes is the sum of User.fileBytes over users.
 	usersBytes int
+	planned    plannedUser
 
 	// Checksums of the files of ACL 1.0 as last applied and as last read, for their watcher.
 	plainSum, plainSeen [sha256.Size]byte

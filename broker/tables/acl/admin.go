@@ -101,7 +101,7 @@ func (t *Table) PutACL(by *Call, acl wire.ACLInfo) *wire.Error {
 	if rejection != nil {
 		return rejection
 	}
-	added, err := normalize(acl.Policies)
+	added, _, err := parsePolicies(acl.Policies)
 	if err != nil {
 		return refuse("%v", err)
 	} else if len(added) == 0 {

@@ -192,6 +192,9 @@ type policy struct {
 }
 
 func newPolicy(entries []entry) (p policy) {
+	if len(entries) == 0 {
+		return p
+	}
 	rank := func(e entry) int {
 		n := 2 * (len(e.name) + 1)
 		if e.kind == kindAny {
@@ -203,7 +206,7 @@ func newPolicy(entries []entry) (p policy) {
 		return n
 	}
 	slices.SortStableFunc(entries, func(a, b entry) int { return rank(b) - rank(a) })
-	p.literals = map[string][]entry{}
+	p.literals = make(map[string][]entry, len(entries))
 	for _, e := range entries {
 		if e.literal {
 			p.literals[e.name] = append(p.literals[e.name], e)
@@ -252,6 +255,7 @@ type User struct {
 	super        bool
 	disabled     bool
 	unrestricted bool // policies do not apply
+	size         int  // see fileBytes; 0 until it is needed; guarded by Table.mu
 
 	// In ACL 1.0, a request from an address in white needs no signature and runs as exempt.
 	white  addressList
@@ -272,37 +276,39 @@ func (t *Table) newUser(info wire.UserInfo, policies []wire.PolicyInfo) (u *User
 	u = &User{info: info, key: newMACKey(info.Password), super: info.UserType == wire.UserSuper,
 		disabled: info.UserStatus == wire.UserDisabled, account: account.User(info.Username)}
 	u.unrestricted = u.super || !t.cfg.AuthorizationEnabled
-	u.policies, err = normalize(policies)
+	var entries [2][]entry
+	u.policies, entries, err = parsePolicies(policies)
 	if err != nil {
 		return nil, err
 	}
-	for _, p := range u.policies {
-		entries := make([]entry, len(p.Entries))
-		for i, info := range p.Entries {
-			entries[i], _, _ = parseEntry(info)
-		}
-		u.compiled[slices.Index(policyTypes, p.PolicyType)] = newPolicy(entries)
+	for i := range entries {
+		u.compiled[i] = newPolicy(entries[i])
 	}
 	return u, nil
 }
 
-// normalize validates policies and returns a copy with at most one of each type, and none empty.
-func normalize(policies []wire.PolicyInfo) ([]wire.PolicyInfo, error) {
+// parsePolicies validates policies and returns a copy with at most one of each type, and none
+// empty. compiled has their entries in the order of policyTypes.
+func parsePolicies(policies []wire.PolicyInfo) (_ []wire.PolicyInfo, compiled [2][]entry, _ error) {
 	merged := []wire.PolicyInfo{{PolicyType: policyTypes[0]}, {PolicyType: policyTypes[1]}}
 	for _, p := range policies {
 		name, err := oneOf("policyType", p.PolicyType, policyTypes...)
 		if err != nil {
-			return nil, err
+			return nil, compiled, err
 		}
-		to := &merged[slices.Index(policyTypes, name)]
-		for _, info := range p.Entries {
-			if _, info, err = parseEntry(info); err != nil {
-				return nil, err
+		i := slices.Index(policyTypes, name)
+		compiled[i] = slices.Grow(compiled[i], len(p.Entries))
+		merged[i].Entries = slices.Grow(merged[i].Entries, len(p.Entries))
+		for _, given := range p.Entries {
+			e, info, err := parseEntry(given)
+			if err != nil {
+				return nil, compiled, err
 			}
-			to.Entries = append(to.Entries, info)
+			compiled[i] = append(compiled[i], e)
+			merged[i].Entries = append(merged[i].Entries, info)
 		}
 	}
-	return slices.DeleteFunc(merged, func(p wire.PolicyInfo) bool { return len(p.Entries) == 0 }), nil
+	return slices.DeleteFunc(merged, func(p wire.PolicyInfo) bool { return len(p.Entries) == 0 }), compiled, nil
 }
 
 func (u *User) acl() wire.ACLInfo {

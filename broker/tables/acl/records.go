@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"slices"
@@ -20,6 +21,14 @@ type userValue struct {
 	Policies []wire.PolicyInfo `json:"policies,omitempty"`
 }
 
+// plannedUser is the user that change has encoded last, until that entry is applied. A user can
+// have thousands of rules, and decoding and compiling them again would double the time for which a
+// grant holds the state log.
+type plannedUser struct {
+	user  *User
+	value []byte // of its entry
+}
+
 // change lets edit replace or delete the named user, and logs the result. edit gets a set that has
 // only that user, which is nil if the user does not exist.
 func (t *Table) change(name string, edit func(userSet) *wire.Error) *wire.Error {
@@ -28,7 +37,13 @@ func (t *Table) change(name string, edit func(userSet) *wire.Error) *wire.Error 
 		if rejection := edit(edited); rejection != nil {
 			return nil, rejection
 		}
-		return t.entriesFor(userSet{name: edited[name]})
+		entries, rejection := t.entriesFor(userSet{name: edited[name]})
+		if len(entries) > 0 {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			t.planned = plannedUser{edited[name], entries[0].Value}
+		}
+		return entries, rejection
 	})
 }
 
@@ -61,14 +76,18 @@ func (t *Table) entriesFor(users userSet) (entries []statelog.Entry, _ *wire.Err
 	return entries, nil
 }
 
-// fileBytes returns what u adds to acl.json, within a few bytes. u may be nil.
+// fileBytes returns what u adds to acl.json, within a few bytes. u may be nil. The caller
+// holds Table.mu, unless the table is not shared yet.
 func (u *User) fileBytes() int {
 	if u == nil {
 		return 0
 	}
-	const emptyFile = "{\n\t\"users\": [],\n\t\"acls\": []\n}"
-	data, _ := json.MarshalIndent(userSet{"": u}.state(), "", "\t") // cannot fail: only strings
-	return len(data) - len(emptyFile)
+	if u.size == 0 {
+		const emptyFile = "{\n\t\"users\": [],\n\t\"acls\": []\n}"
+		data, _ := json.MarshalIndent(userSet{"": u}.state(), "", "\t") // cannot fail: only strings
+		u.size = len(data) - len(emptyFile)
+	}
+	return u.size
 }
 
 // apply implements statelog.Table.
@@ -96,6 +115,7 @@ func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) (invalid er
 			invalid = statelog.Invalid(e, err)
 		}
 	}
+	t.planned = plannedUser{}
 	t.announceChange()
 	t.file.Touch()
 	return invalid
@@ -104,6 +124,9 @@ func (t *Table) apply(entries []statelog.Entry, _ message.PhyOffset) (invalid er
 // userOfEntry returns the user of an entry. If this broker lacks the key of its password, it
 // returns an error and a user with a random password. The caller holds mu.
 func (t *Table) userOfEntry(e statelog.Entry) (*User, error) {
+	if u := t.planned.user; u != nil && u.info.Username == e.Key && bytes.Equal(t.planned.value, e.Value) {
+		return new(*u), nil
+	}
 	var v userValue
 	if err := json.Unmarshal(e.Value, &v); err != nil {
 		return nil, err

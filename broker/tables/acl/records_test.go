@@ -190,3 +190,32 @@ func FuzzEntry(f *testing.F) {
 		}
 	})
 }
+
+// BenchmarkChangeOfOneRule grants and revokes a rule among many. A record has all rules of its
+// user, so the cost grows with those rules. It should not grow with the rules of other users.
+func BenchmarkChangeOfOneRule(b *testing.B) {
+	for _, shape := range []struct{ users, rules int }{{1, 1000}, {1, 10_000}, {100, 10}, {1000, 10}} {
+		f := open(b, faultfs.New(), "/", enabled...)
+		var rules []string
+		for i := range shape.rules {
+			rules = append(rules, fmt.Sprintf("Custom Allow Topic:orders-%d Pub,Sub", i))
+		}
+		for i := range shape.users {
+			f.add(fmt.Sprint("u", i), rules...)
+		}
+		grant := func() { f.must(f.PutACL(f.as("root"), aclOf("u0", "Custom Allow Topic:New Pub"))) }
+		revoke := func() { f.must(f.DeleteACL(wire.DeleteACLRequestHeader{Subject: "User:u0", Resource: "Topic:New"})) }
+		measure := func(what string, prepare, change func()) {
+			b.Run(fmt.Sprintf("%s among %d users with %d rules", what, shape.users, shape.rules), func(b *testing.B) {
+				for b.Loop() {
+					b.StopTimer()
+					prepare()
+					b.StartTimer()
+					change()
+				}
+			})
+		}
+		measure("grant", revoke, grant)
+		measure("revoke", grant, revoke)
+	}
+}
