@@ -1,9 +1,7 @@
 package deletion
 
 import (
-	"maps"
 	"slices"
-	"strings"
 
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/tables/topics"
@@ -38,7 +36,7 @@ func (s *Service) FinishTopic(name string) error {
 // deleteLateRetryTopics follows the deletion of a topic. POP may have created a retry topic after
 // the list of those was made, and its retries would reach the consumers of a successor.
 func (s *Service) deleteLateRetryTopics(topic string) error {
-	late := s.popRetryTopicsAmong(s.listedRetryTopics(topic), topic)
+	late := s.popRetryTopicsAmong(s.o.Topics.PopRetryCandidates(topic), topic)
 	if len(late) == 0 || s.o.Topics.Find(topic) != nil {
 		return nil
 	}
@@ -50,26 +48,19 @@ func (s *Service) deleteLateRetryTopics(topic string) error {
 
 // PopRetryTopics returns the retry topics that are deleted with a topic.
 func (s *Service) PopRetryTopics(topic string) []string {
+	list := s.o.Topics.PopRetryCandidates(topic)
+
 	// Look in the offsets and in the store too, and not only in the table. A crash may have
 	// interrupted an earlier deletion, so that a retry topic's entry in the table is gone while the
-	// rest remains.
-	list := slices.AppendSeq(s.listedRetryTopics(topic), maps.Keys(s.o.Offsets.Furthest(wire.RetryPrefix)))
-	for q := range s.o.Store.Queues {
-		if strings.HasPrefix(q.Topic(), wire.RetryPrefix) {
-			list = append(list, q.Topic())
+	// rest remains. Only a group that has consumed the topic can have left such remains.
+	for _, group := range s.o.Offsets.GroupsOf(topic) {
+		for _, name := range wire.RetryTopics(group, topic) {
+			if len(s.o.Offsets.PairsOf(name)) > 0 || len(s.o.Store.QueuesOf(name)) > 0 {
+				list = append(list, name)
+			}
 		}
 	}
 	return s.popRetryTopicsAmong(list, topic)
-}
-
-// listedRetryTopics returns the retry topics in the table whose names end with suffix.
-func (s *Service) listedRetryTopics(suffix string) (list []string) {
-	for _, rest := range s.o.Topics.GroupsNamed() {
-		if strings.HasSuffix(rest, suffix) && s.o.Topics.Find(wire.RetryPrefix+rest) != nil {
-			list = append(list, wire.RetryPrefix+rest)
-		}
-	}
-	return list
 }
 
 // popRetryTopicsAmong keeps those retry topics of list that are deleted with topic. Each is the POP

@@ -209,6 +209,7 @@ func (t *Table) remove(name string) {
 	}
 	t.mu.Lock()
 	delete(t.byName, name)
+	t.unlistRetryTopic(name)
 	t.announce(&wire.TopicConfig{TopicName: name})
 	t.mu.Unlock()
 	topic.end()

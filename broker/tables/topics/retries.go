@@ -2,6 +2,8 @@ package topics
 
 import (
 	"bytes"
+	"slices"
+	"strings"
 
 	"peregrine/internal/message"
 	"peregrine/wire"
@@ -86,4 +88,33 @@ func SourceOf(v *message.View) []byte {
 		return named
 	}
 	return topic
+}
+
+// PopRetryCandidates returns the retry topics in the table whose names end like those of the POP
+// retry topics of a topic. Names of groups and topics may contain the separator, so the caller must
+// find out which of the candidates belong to the topic.
+func (t *Table) PopRetryCandidates(topic string) []string {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.Clone(t.retries[lastWord(topic)])
+}
+
+// lastWord returns what follows the last separator of wire.PopRetryTopic in a name, or the whole
+// name. A topic and its POP retry topics have the same last word.
+func lastWord(name string) string { return name[strings.LastIndexAny(name, "_+")+1:] }
+
+// listRetryTopic adds a new topic to t.retries if it may be a POP retry topic. The caller holds mu.
+func (t *Table) listRetryTopic(name string) {
+	if word := lastWord(name); word != name && strings.HasPrefix(name, wire.RetryPrefix) {
+		t.retries[word] = append(t.retries[word], name)
+	}
+}
+
+// unlistRetryTopic undoes listRetryTopic. The caller holds mu.
+func (t *Table) unlistRetryTopic(name string) {
+	word := lastWord(name)
+	t.retries[word] = slices.DeleteFunc(t.retries[word], func(listed string) bool { return listed == name })
+	if len(t.retries[word]) == 0 {
+		delete(t.retries, word)
+	}
 }

@@ -115,7 +115,8 @@ type Table struct {
 
 	mu        sync.RWMutex // guards the fields below
 	byName    map[string]*Topic
-	deleting  map[string]bool // see Delete
+	retries   map[string][]string // the names of retry topics by their lastWord; see PopRetryCandidates
+	deleting  map[string]bool     // see Delete
 	version   wire.DataVersion
 	restExtra statefile.Extra // unknown members of topics.json
 }
@@ -126,7 +127,7 @@ func Open(o Options) (_ *Table, err error) {
 	t := &Table{
 		queues: o.Queues, kinds: o.Kinds, logger: o.Logger, now: o.Now, registrar: o.Registrar,
 		file: statefile.New(o.FS, o.Path, o.Logger), attributes: attribute.TopicSet(),
-		log: o.Log, byName: make(map[string]*Topic), deleting: map[string]bool{},
+		log: o.Log, byName: make(map[string]*Topic), retries: map[string][]string{}, deleting: map[string]bool{},
 		memory: o.Ledgers.Open(budget.Topics),
 	}
 	t.mappingFile = statefile.New(o.FS, filepath.Join(filepath.Dir(o.Path), "topicQueueMapping.json"), o.Logger)
@@ -248,6 +249,7 @@ func (t *Table) insertFor(owner account.ID, config wire.TopicConfig, extra state
 			forbidden: SendForbidden(config.TopicName),
 			opener:    t.queues, extra: extra}
 		t.byName[config.TopicName] = topic
+		t.listRetryTopic(topic.name)
 	} else {
 		t.release(topic)
 		before = topic.IdempotenceWindow()

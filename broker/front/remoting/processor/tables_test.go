@@ -86,6 +86,27 @@ func TestDeletionKeepsRetryTopicsOfOtherGroups(t *testing.T) {
 	}
 }
 
+func TestDeletionFindsEveryPopRetryTopic(t *testing.T) {
+	b := newFixture(t)
+	const topic = "eu_orders"
+	b.deps.Topics.Ensure(account.None, []topics.Required{{Name: topic}, {Name: "%RETRY%idle_eu_orders"}, {Name: "%RETRY%idle_us_orders"}})
+	_, rejection := b.deps.Topics.CreatePopRetryTopic(account.None, "%RETRY%idle+eu_orders", 1)
+	testutil.Must(t, rejection.OrNil())
+	b.deps.Groups.LookupOrCreate(account.None, "idle")
+
+	// These retry topics are no longer in the table, as after an interrupted deletion.
+	for _, group := range []string{"committed", "stored", "never_retried"} {
+		b.deps.Offsets.Commit(account.None, []byte(group), []byte(topic), 0, 0)
+	}
+	b.deps.Offsets.Set("committed", "%RETRY%committed_eu_orders", 0, 0)
+	b.deps.Store.Queue("%RETRY%stored_eu_orders", 0)
+
+	testutil.Equal(t, "retry topics", b.deps.Deletions.PopRetryTopics(topic),
+		[]string{"%RETRY%committed_eu_orders", "%RETRY%idle+eu_orders", "%RETRY%idle_eu_orders", "%RETRY%stored_eu_orders"})
+	b.expect("delete", b.call(215, "", "topic", topic), 0, "", "")
+	testutil.Equal(t, "retry topics that remain", b.deps.Topics.PopRetryCandidates(topic), []string{"%RETRY%idle_us_orders"})
+}
+
 func TestRetriesGoToReadableQueues(t *testing.T) {
 	b := newFixture(t)
 	position := b.stored("T", 0, "")
