@@ -37,6 +37,11 @@ func (sub *subscription) noteFilter(r *Request) {
 	sub.grown += int64(r.Filter.Bytes())
 }
 
+// comparedFiltersMax bounds the search for duplicates in p.others. A deployment has a few filters
+// that many members share, and each of those filters is listed once. If the members have more
+// filters, a duplicate costs less than a set would that every pop has to build.
+const comparedFiltersMax = 16
+
 // findOthers sets p.others to the filters of the members that may select more than this pop does.
 // Lite consumers are left out, because each has its own lite topics.
 //
@@ -50,20 +55,14 @@ func (p *search) findOthers() {
 	if p.r.Filter == nil || p.r.Filter.All() {
 		return
 	}
-	var isListed map[*filter.Matcher]bool
 	p.sub.s.o.Clients.LookupGroup(p.sub.groupName).EachFilter(p.sub.topic, func(conn clients.ConnID, declared *filter.Subscription) {
 		f := p.sub.filters[conn]
 		if f == nil && declared != nil {
 			f = &declared.Matcher
 		}
-		if f == nil || p.r.Filter.Covers(f) || isListed[f] {
-			return
+		if f != nil && !p.r.Filter.Covers(f) && !slices.Contains(p.others[:min(len(p.others), comparedFiltersMax)], f) {
+			p.others = append(p.others, f)
 		}
-		if isListed == nil {
-			isListed = map[*filter.Matcher]bool{}
-		}
-		isListed[f] = true
-		p.others = append(p.others, f)
 	})
 	// The expressions of other members may be unparsed, and too costly for an event loop.
 	if p.mode == store.NonBlocking && slices.ContainsFunc(p.others, (*filter.Matcher).IsSQL) {
