@@ -69,6 +69,7 @@
 //     client expiry and saving the tables' files.
 //   - console (1 if the HTTP port is on): samples the counters for the charts.
 //   - state log (1 on a master): appends the batches of offsets.
+//   - claim (1 per topic, for about a second): stores the first namespace that uses the topic.
 //   - follower (1 per statelog.Machine until it leads, and 1 if it is saved periodically): apply
 //     the log; write checkpoints.
 //   - wait for the tier (1 per waiting request): posts the request back to its loop.

@@ -305,6 +305,8 @@ func (r *role) stopServices() {
 			s.stop()
 		}
 	}
+	// A claim may wait for the controllers, and stopping the catalog has ended that wait.
+	r.b.topics.AwaitClaims()
 	r.b.state.Stop() // last, because the others commit offsets
 }
 

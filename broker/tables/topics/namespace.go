@@ -1,6 +1,7 @@
 package topics
 
 import (
+	"context"
 	"fmt"
 	"time"
 
@@ -8,6 +9,7 @@ import (
 	"peregrine/broker/tables/attribute"
 	"peregrine/broker/tables/names"
 	"peregrine/internal/account"
+	"peregrine/internal/loop"
 	"peregrine/wire"
 )
 
@@ -45,16 +47,21 @@ func (t *Table) CheckNamespace(topic *Topic, namespace []byte) *wire.Error {
 // request tries again.
 func (t *Table) claim(topic *Topic, namespace string) (owner string) {
 	if topic.claimant.CompareAndSwap(nil, &namespace) {
-		go func() {
+		t.claims.Go(func(ctx context.Context) {
 			_ = t.log.ChangeShared(account.None, statelog.Topics, []string{topic.name}, t.planClaim(topic, namespace))
-			time.AfterFunc(claimPause, func() { topic.claimant.Store(nil) })
-		}()
+			loop.Sleep(ctx, claimPause)
+			topic.claimant.Store(nil)
+		})
 	}
 	if first := topic.claimant.Load(); first != nil {
 		return *first
 	}
 	return topic.Config().Attributes[attribute.Namespace]
 }
+
+// AwaitClaims returns when the claims that are being stored have succeeded or failed, so that none
+// of them writes to a closed log. Call it after the last request has ended.
+func (t *Table) AwaitClaims() { t.claims.Stop() }
 
 func (t *Table) planClaim(topic *Topic, namespace string) statelog.Plan {
 	return t.planned(account.None, func() ([]wire.TopicConfig, *wire.Error) {

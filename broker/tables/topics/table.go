@@ -10,6 +10,7 @@ package topics
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
@@ -29,6 +30,7 @@ import (
 	"peregrine/broker/tables/owners"
 	"peregrine/internal/account"
 	"peregrine/internal/budget"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
 	"peregrine/internal/weakmap"
@@ -101,6 +103,7 @@ type Table struct {
 	light      *weakmap.Map[Topic] // nil without enableLmq
 
 	retirement atomic.Pointer[wire.Retirement] // see retire.go
+	claims     *loop.Group                     // see namespace.go
 
 	// See static.go.
 	mappingFile    *statefile.File
@@ -128,7 +131,7 @@ func Open(o Options) (_ *Table, err error) {
 		queues: o.Queues, kinds: o.Kinds, logger: o.Logger, now: o.Now, registrar: o.Registrar,
 		file: statefile.New(o.FS, o.Path, o.Logger), attributes: attribute.TopicSet(),
 		log: o.Log, byName: make(map[string]*Topic), retries: map[string][]string{}, deleting: map[string]bool{},
-		memory: o.Ledgers.Open(budget.Topics),
+		memory: o.Ledgers.Open(budget.Topics), claims: loop.NewGroup(context.Background()),
 	}
 	t.mappingFile = statefile.New(o.FS, filepath.Join(filepath.Dir(o.Path), "topicQueueMapping.json"), o.Logger)
 	t.settings.Store(&o.Settings)
