@@ -525,6 +525,10 @@ func TestReserveTimeWithoutATier(t *testing.T) {
 		c.CreateWith("Short", "+reserve.time=1")
 		c.CreateWith("Long", "+reserve.time=100")
 		testutil.Equal(t, "topics that health reports", b.Store.UnkeptReserveTimes(), []string{"Long"})
+		c.MustCall(wire.RequestUpdateAndCreateTopicList, nil, `{"topicConfigList":[{"topicName":"Listed","readQueueNums":1,`+
+			`"writeQueueNums":1,"perm":6,"attributes":{"+reserve.time":"200"}}]}`)
+		testutil.Contains(t, "the log", b.Log.String(), "topic=Long hours=100", "topic=Listed hours=200")
+		testutil.Equal(t, "the warnings", b.Log.Count("cannot be kept"), 2)
 		testutil.Equal(t, "time of Short", b.Store.ReserveTime("Short", 0), time.Hour)
 		c.Put("Short", "k=a k=b")
 		b.Settle()

@@ -55,7 +55,7 @@ func (s *service) setTopic(r *Request, h wire.CreateTopicRequestHeader, mapping 
 	}
 	rejection := s.fitReadQueues(&config)
 	if rejection == nil {
-		rejection = s.Topics.UpdateOrCreate(r.adminAccount(), config)
+		rejection = s.setTopics(r, []wire.TopicConfig{config})
 	}
 	return s.replyToChange(r, rejection, "topic set by an administrator",
 		"topic", h.Topic, "read", config.ReadQueueNums, "write", h.WriteQueueNums, "perm", h.Perm)
@@ -82,8 +82,32 @@ func (s *service) updateTopicList(r *Request) wire.Reply {
 			return s.replyToChange(r, rejection, "")
 		}
 	}
-	rejection := s.Topics.UpdateOrCreateAll(r.adminAccount(), body.TopicConfigList)
+	rejection := s.setTopics(r, body.TopicConfigList)
 	return s.replyToChange(r, rejection, "topics set by an administrator", "topics", len(body.TopicConfigList))
+}
+
+// setTopics stores topics, and warns of each reserve.time that the request sets and the broker
+// cannot keep. Such a value is no error. Apache RocketMQ accepts it, and scripts with mqadmin rely
+// on that. A rejection would only leave them without their topic, and keep no message longer.
+func (s *service) setTopics(r *Request, configs []wire.TopicConfig) *wire.Error {
+	hours := map[string]string{}
+	for _, config := range configs {
+		if value, isSet := config.Attributes["+reserve.time"]; isSet {
+			hours[config.TopicName] = value
+		}
+	}
+	rejection := s.Topics.UpdateOrCreateAll(r.adminAccount(), configs)
+	if rejection != nil || len(hours) == 0 {
+		return rejection
+	}
+	for _, topic := range s.Store.UnkeptReserveTimes() {
+		if value, isSet := hours[topic]; isSet {
+			s.Logger.Warn("the reserve.time of a topic cannot be kept; its messages are deleted after fileReservedTime",
+				"topic", topic, "hours", names.Quote(value), "fileReservedTime", s.Config.Get().FileReservedTime, "remote", r.Remote,
+				"hint", "set peregrine.tier to a directory or a bucket, or raise fileReservedTime")
+		}
+	}
+	return nil
 }
 
 // fitReadQueues gives a new topic as many read queues as write queues. It rejects settings that
