@@ -112,6 +112,10 @@ type Traits uint16
 const (
 	// ForClients marks a request of producers or consumers. The proxy's port serves no others.
 	ForClients Traits = 1 << iota
+	// ClientLookup marks a request of administrators that some consumers send too, such as
+	// "peregrine consume". It tells them no more than routes and pulls do, so a client that may
+	// only produce and consume may send it. The proxy's port does not serve it.
+	ClientLookup
 	// ForNodesOnly marks a request that only a member of the cluster may make.
 	ForNodesOnly
 	// AdminChange marks what must not take effect after its sender has given up; see DeadlineField.
@@ -148,7 +152,7 @@ const (
 // IsPeregrines reports whether the request is peregrine's own, which Apache RocketMQ never sends.
 func (r *SupportedCode) IsPeregrines() bool { return 29000 <= r.Code && r.Code < 30000 }
 
-// Has reports whether the request has a trait.
+// Has reports whether the request has a trait, or any of several traits.
 func (r *SupportedCode) Has(trait Traits) bool { return r.Traits&trait != 0 }
 
 // SupportedCodes returns all request codes that peregrine serves or sends, in ascending order.

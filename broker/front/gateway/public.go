@@ -61,13 +61,7 @@ func (c *conn) refusePublic(cmd *wire.Command, isForClients bool) (refused bool)
 	return err != nil
 }
 
-// isForClients reports whether producers or consumers send cmd. Some of them, such as "peregrine
-// consume", also ask for the brokers, for a topic's offsets and for their own group. That tells
-// them no more than routes and pulls do.
+// isForClients reports whether producers or consumers send cmd.
 func isForClients(cmd *wire.Command) bool {
-	switch cmd.Row().Code {
-	case wire.RequestGetBrokerClusterInfo, wire.RequestGetTopicStatsInfo, wire.RequestGetSubscriptionGroupConfig:
-		return true
-	}
-	return cmd.IsResponse() || cmd.Row().Has(wire.ForClients)
+	return cmd.IsResponse() || cmd.Row().Has(wire.ForClients|wire.ClientLookup)
 }
