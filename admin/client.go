@@ -219,7 +219,7 @@ func (c *Client) do(ctx context.Context, b Server, r client.Request, hold time.D
 const quotaRetryPause = 100 * time.Millisecond
 
 func isOverQuota(response *wire.Command) bool {
-	return wire.ResponseCode(response.Code) == wire.ResponseSystemBusy && bytes.Contains(response.Remark, []byte("exceeds its quota"))
+	return wire.ResponseCode(response.Code) == wire.ResponseSystemBusy && bytes.Contains(response.Remark, []byte(wire.RemarkOverQuota))
 }
 
 func (c *Client) doOnce(ctx context.Context, b Server, r client.Request, hold time.Duration) (*wire.Command, error) {

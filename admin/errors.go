@@ -53,7 +53,7 @@ func rejectionOf(b Server, response *wire.Command) error {
 
 func (r *Rejection) Error() string {
 	// The code says that the request is unknown, but the broker only has the feature turned off.
-	if r.code == wire.ResponseRequestCodeNotSupported && strings.Contains(r.remark, "authenticationEnabled") {
+	if r.code == wire.ResponseRequestCodeNotSupported && strings.Contains(r.remark, wire.RemarkACL2Off) {
 		return fmt.Sprintf(`%s does not manage users; start it with authenticationEnabled=true, or see "peregrine security init"`, r.from)
 	}
 	hint := "see the server's log"
@@ -73,14 +73,13 @@ func (r *Rejection) Error() string {
 		hint = "try again later"
 	case wire.ResponseMessageIllegal, wire.ResponseInvalidParameter, wire.ResponseSubscriptionParseFailed:
 		hint = "correct the input"
-		if strings.Contains(r.remark, "type not match") { // Apache's remark, which our broker repeats
+		if strings.Contains(r.remark, wire.RemarkWrongType) {
 			hint = LiteTypeHint
 		}
 	case wire.ResponseNoPermission:
-		hint = "check --access-key, the permissions of the user, the topic, the group and the broker, and that the group is not paused"
-		if strings.Contains(r.remark, "peregrine.trustedNetworks") {
-			hint = "see docs/reference/security.md"
-		}
+		// This code has many causes. The remark has the remedy for some, such as a public address.
+		hint = "if the server names no remedy, check --access-key, the permissions of the user, the topic, the group and the broker, " +
+			"and that the group is not paused"
 	case wire.ResponseTopicNotExist:
 		hint = `see "peregrine topic list"`
 	case wire.ResponseSubscriptionGroupNotExist:

@@ -233,6 +233,18 @@ type ReplyMessageRequestHeader struct {
 	StoreTimestamp        int64  `wire:"storeTimestamp,required"`
 }
 
+// These parts of remarks tell a rejection from other rejections with the same code. The commands of
+// earlier releases look for the same text, so it must not be reworded.
+const (
+	// RemarkACL2Off comes with REQUEST_CODE_NOT_SUPPORTED for a request that has NeedsACL2.
+	RemarkACL2Off = "ACL 2.0 is off; set authenticationEnabled=true"
+	// RemarkOverQuota comes with SYSTEM_BUSY if a user or a topic has used up a rate.
+	RemarkOverQuota = "exceeds its quota"
+	// RemarkWrongType rejects a request about lite topics whose parent topic is not of type LITE.
+	// Apache RocketMQ sends it too.
+	RemarkWrongType = "type not match"
+)
+
 // RemarkIndexIncomplete is in the remark of a response to QUERY_MESSAGE while the index is catching
 // up, as after a crash. Apache RocketMQ never sends it.
 const RemarkIndexIncomplete = "the index is incomplete"

@@ -107,7 +107,7 @@ func (s *Service) resolve(groupName, parentName string) (*groups.Group, *topics.
 	case parent == nil:
 		return nil, nil, topics.NotExist(parentName)
 	case !parent.IsLiteParent():
-		return nil, nil, invalid("the topic [" + parentName + "] message type not match")
+		return nil, nil, invalid("the topic [" + parentName + "] message " + wire.RemarkWrongType)
 	case ref.LiteParent() != parentName:
 		return nil, nil, invalid("subscription bind topic not match, " + names.Quote(groupName))
 	}

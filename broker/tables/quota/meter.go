@@ -95,7 +95,8 @@ func (m *meter) addRate(d Direction, name string, perSecond int64) {
 	}
 	r := &rate{name: name, isBytes: strings.HasSuffix(name, "bytes"), perSecond: perSecond, unitCost: 1e9 / float64(perSecond)}
 	r.exceeded = wire.Busy(wire.CauseQuota,
-		fmt.Sprintf("[QUOTA]%s exceeds its quota %s of %d per second; slow down, or see peregrine quota", m.subject, name, perSecond))
+		fmt.Sprintf("[QUOTA]%s %s %s of %d per second; slow down, or see peregrine quota",
+			m.subject, wire.RemarkOverQuota, name, perSecond))
 	r.usedUntil.Store(stagetime.Now() - int64(burst))
 	m.rates[d] = append(m.rates[d], r)
 }

@@ -321,7 +321,7 @@ func (s *service) liteTopic(name string) (*topics.Topic, *wire.Error) {
 	case topic == nil:
 		return nil, wire.NewError(wire.ResponseTopicNotExist, "Topic ["+names.Quote(name)+"] not exist.")
 	case !topic.IsLiteParent():
-		return nil, wire.NewError(wire.ResponseInvalidParameter, "Topic ["+name+"] type not match.")
+		return nil, wire.NewError(wire.ResponseInvalidParameter, "Topic ["+name+"] "+wire.RemarkWrongType+".")
 	}
 	return topic, nil
 }

@@ -241,7 +241,7 @@ func Processors(d Deps) map[wire.RequestCode]Processor {
 func (s *service) serve(row *wire.SupportedCode, process Processor, r *Request) wire.Reply {
 	if row.Has(wire.NeedsACL2) && !s.Access.Manages() {
 		reply := wire.NotSupported(row.Code)
-		reply.Remark += ": ACL 2.0 is off; set authenticationEnabled=true"
+		reply.Remark += ": " + wire.RemarkACL2Off
 		return reply
 	}
 	// The role is checked for each request, because a slave can be promoted while it runs.
