@@ -1,6 +1,7 @@
 package broker_test
 
 import (
+	"fmt"
 	"regexp"
 	"strings"
 	"syscall"
@@ -164,12 +165,13 @@ func TestDispatchLagDoesNotHideAFailedDisk(t *testing.T) {
 				fsys := faultfs.New()
 				fsys.Inject(c.fault)
 				b := startWithBlockedQueue(t, fsys)
-				for _, wait := range []time.Duration{0, time.Minute} { // dispatch retries for 30 s before it reports the failure
+				for _, wait := range []time.Duration{0, time.Minute} { // dispatch retries for 30 s before it gives up
 					time.Sleep(wait)
 					response := b.Connect().Send(SendHeader("T", 0, ""), []byte("x"))
 					testutil.Equal(t, "the code", wire.ResponseCode(response.Code), wire.ResponseServiceNotAvailable)
 					for _, part := range []string{c.cause, "store/consumequeue/T/1/0", c.fault.Err.Error()} {
 						testutil.Contains(t, "the remark", string(response.Remark), part)
+						testutil.Contains(t, "the broker's health", fmt.Sprint(b.Err()), part)
 					}
 				}
 			})
@@ -184,6 +186,7 @@ func TestLagIsNotBlamedOnAWriteThatHasSucceededSince(t *testing.T) {
 		b := startWithBlockedQueue(t, fsys)
 		lift()
 		b.Settle()
+		testutil.Must(t, b.Err())
 
 		gate := NewGate(t)
 		fsys.Inject(faultfs.Fault{Op: faultfs.OpWrite, Path: "*/consumequeue/T/2/*", Gate: gate})

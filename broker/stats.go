@@ -230,7 +230,7 @@ func (b *Broker) countTransaction(topic []byte, commit bool, age message.Millis)
 func (b *Broker) Err() error {
 	// Report the disk's fault in preference to ErrRole. A former master stays fenced for as long as
 	// it waits for its disk, so the disk is the real cause.
-	fault, health := b.engine.Gate().Err(), b.store.Health()
+	fault, health := b.engine.Gate().Err(), b.engine.DiskError()
 	if fault == nil || (errors.Is(fault, store.ErrRole) && health != nil) {
 		return health
 	}

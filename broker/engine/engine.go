@@ -322,8 +322,9 @@ func (e *Engine) DispatchLag() int64 { return max(0, int64(e.store.Confirmed()-e
 // hot: atomic loads, and the clock while there is a backlog.
 func (e *Engine) DispatchBacklog() int64 { return e.stages.Load().dispatcher.Backlog() }
 
-// DiskError returns the failure of the disk that can explain a lag of dispatch or of the flusher,
-// or nil.
+// DiskError returns the present failure of the disk, or nil. That includes a write of a queue that
+// dispatch is still retrying. The rejections of sends and the broker's health both come from here,
+// so that a broker is never ready while it rejects sends because of its disk.
 func (e *Engine) DiskError() error {
 	return cmp.Or(e.store.Health(), e.stages.Load().dispatcher.RetriedError())
 }
