@@ -255,6 +255,25 @@ func TestPrettyFormatMatchesApache(t *testing.T) {
 	}
 }
 
+// Apache RocketMQ would take an unescaped "$ref" for a reference, and an unusual string must not
+// keep a table from being saved.
+func TestPrettyFormatLeavesStringsAsTheyAre(t *testing.T) {
+	const member = `"\u0024ref":"<\ud800` + "\xff" + `>"`
+	testutil.Equal(t, "the text", string(AppendPrettyAt(nil, []byte("{"+member+","+member+"}"), 1)),
+		"{\n\t\t"+member+",\n\t\t"+member+"\n\t}")
+}
+
+func TestUnknownMembersSurviveAKnownValueOfAnotherType(t *testing.T) {
+	type known struct {
+		Number int             `json:"number,omitempty"`
+		Table  map[int]int     `json:"table,omitempty"`
+		Flag   *bool           `json:"flag"`
+		Raw    json.RawMessage `json:"raw"`
+	}
+	extra := Unknown(json.RawMessage(`{"a":null,"number":"1","table":[],"flag":"true","raw":{},"z":{"\u0040type":1,"b":1,"b":2}}`), known{})
+	testutil.Equal(t, "the members", string(Merge(known{}, extra)), `{"a":null,"z":{"\u0040type":1,"b":1,"b":2}}`)
+}
+
 func TestUnknownMembersSurvive(t *testing.T) {
 	type known struct {
 		A int    `json:"a"`

@@ -2,7 +2,6 @@ package groups
 
 import (
 	"encoding/json"
-	"fmt"
 	"maps"
 
 	"peregrine/broker/state/statefile"
@@ -47,15 +46,13 @@ func originIn(extra statefile.Extra) *Origin {
 
 // encodeGroup returns a group as it is stored.
 func encodeGroup(config *wire.SubscriptionGroupConfig, extra statefile.Extra, owner account.ID, origin Origin) json.RawMessage {
-	members := maps.Clone(extra)
+	members := statefile.Extra{}
+	maps.Copy(members, extra)
 	delete(members, originMember)
-	value := owners.Encode(config, members, owner)
-	if origin == (Origin{}) {
-		return value
+	if origin != (Origin{}) {
+		members[originMember] = wire.EncodeBody(origin)
 	}
-	// Append the member as text. A request or the file can have thousands of groups, and with any
-	// extra member owners.Encode decodes each group into a map.
-	return fmt.Appendf(value[:len(value)-len("}")], ",%q:%s}", originMember, wire.EncodeBody(origin))
+	return owners.Encode(config, members, owner)
 }
 
 // originAfterUpdate returns the origin of a group that an administrator creates or changes.
