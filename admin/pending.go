@@ -57,11 +57,9 @@ func (c *Client) FindPending(ctx context.Context, topic, key string, count int32
 		lists, err := askEach[wire.PendingList](ctx, c, brokers, code, h)
 		isPartial = isPartial || err != nil
 		for i, list := range lists {
-			isPartial = isPartial || list.More || !list.ByKey
+			isPartial = isPartial || list.More
 			for _, m := range list.Messages {
-				if list.ByKey {
-					found = append(found, PendingMessage{brokers[i].Name, m})
-				}
+				found = append(found, PendingMessage{brokers[i].Name, m})
 			}
 		}
 	}

@@ -38,9 +38,7 @@ type ListPendingRequestHeader struct {
 type PendingList struct {
 	Messages []PendingMessage `json:"messages"`
 	More     bool             `json:"more"` // a limit has ended the list
-	// ByKey confirms that Key was applied. A broker up to 0.6.0 ignores the key of a request.
-	ByKey bool   `json:"byKey,omitempty"`
-	Key   string `json:"-"` // of the request
+	Key      string           `json:"-"`    // of the request
 }
 
 // PendingMessage describes a timer, a delayed or a half message, without its content.

@@ -69,6 +69,5 @@ func listPending(r *Request, h wire.ListPendingRequestHeader, list pendingLister
 	if err != nil {
 		return r.unreadable(err)
 	}
-	found.ByKey = h.Key != ""
 	return jsonReply(found)
 }
