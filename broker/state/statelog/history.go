@@ -81,6 +81,9 @@ func (h *history) skip(id TableID) {
 	}
 }
 
+// hasSkipped reports whether entries of a table were left out. A release up to 0.7.0 skipped the
+// entries of a table that it lacked, and stored the table's number. Such a store may be opened by
+// any later release, which must not take the table for complete.
 func (h *history) hasSkipped(id TableID) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

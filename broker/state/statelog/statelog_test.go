@@ -321,3 +321,17 @@ func TestRecordOfAnUnknownTableStopsTheReplay(t *testing.T) {
 	}
 	n.expect("[]")
 }
+
+func TestTableThatAnOlderReleaseHasSkippedCostsTheHistory(t *testing.T) {
+	for skipped, want := range map[string]string{`[]`: "h", `["table 14"]`: ""} {
+		disk := faultfs.New()
+		content := `{"history":"h","saved":["topics"],"skipped":` + skipped + `}`
+		file := statefile.New(disk, "/"+statelog.HistoryFile, slog.New(slog.DiscardHandler))
+		_, err := file.Load(func([]byte) error { return nil })
+		testutil.Must(t, err)
+		file.Touch()
+		testutil.Must(t, file.Save(func() []byte { return []byte(content) }))
+		n := recovered(t, disk, new(statelogtest.Journal), statelog.Activity)
+		testutil.Equal(t, "the history after skipping "+skipped, n.History(), want)
+	}
+}
