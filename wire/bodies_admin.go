@@ -98,24 +98,24 @@ type BrokerMemberGroup struct {
 // SubscriptionGroupConfig is the configuration of a consumer group
 // (subscription.SubscriptionGroupConfig, 5.5.0).
 type SubscriptionGroupConfig struct {
-	Attributes                     map[string]string        `json:"attributes"`
-	BrokerID                       int64                    `json:"brokerId"`
-	ConsumeBroadcastEnable         bool                     `json:"consumeBroadcastEnable"`
-	ConsumeEnable                  bool                     `json:"consumeEnable"`
-	ConsumeFromMinEnable           bool                     `json:"consumeFromMinEnable"`
-	ConsumeMessageOrderly          bool                     `json:"consumeMessageOrderly"`
-	ConsumeTimeoutMinute           int32                    `json:"consumeTimeoutMinute"`
-	GroupName                      string                   `json:"groupName"`
-	GroupRetryPolicy               GroupRetryPolicy         `json:"groupRetryPolicy"`
-	GroupSysFlag                   int32                    `json:"groupSysFlag"`
-	NotifyConsumerIDsChangedEnable bool                     `json:"notifyConsumerIdsChangedEnable"`
-	RetryMaxTimes                  int32                    `json:"retryMaxTimes"`
-	RetryQueueNums                 int32                    `json:"retryQueueNums"`
-	SubscriptionDataSet            []SimpleSubscriptionData `json:"subscriptionDataSet,omitempty"`
-	WhichBrokerWhenConsumeSlowly   int64                    `json:"whichBrokerWhenConsumeSlowly"`
+	Attributes                     map[string]string `json:"attributes"`
+	BrokerID                       int64             `json:"brokerId"`
+	ConsumeBroadcastEnable         bool              `json:"consumeBroadcastEnable"`
+	ConsumeEnable                  bool              `json:"consumeEnable"`
+	ConsumeFromMinEnable           bool              `json:"consumeFromMinEnable"`
+	ConsumeMessageOrderly          bool              `json:"consumeMessageOrderly"`
+	ConsumeTimeoutMinute           int32             `json:"consumeTimeoutMinute"`
+	GroupName                      string            `json:"groupName"`
+	GroupRetryPolicy               GroupRetryPolicy  `json:"groupRetryPolicy"`
+	GroupSysFlag                   int32             `json:"groupSysFlag"`
+	NotifyConsumerIDsChangedEnable bool              `json:"notifyConsumerIdsChangedEnable"`
 	// OrderByTopic lets each broker set ConsumeMessageOrderly by the group's first subscription.
 	// Apache RocketMQ and its tools ignore the member.
-	OrderByTopic bool `json:"peregrineOrderByTopic,omitempty"`
+	OrderByTopic                 bool                     `json:"peregrineOrderByTopic,omitempty"`
+	RetryMaxTimes                int32                    `json:"retryMaxTimes"`
+	RetryQueueNums               int32                    `json:"retryQueueNums"`
+	SubscriptionDataSet          []SimpleSubscriptionData `json:"subscriptionDataSet,omitempty"`
+	WhichBrokerWhenConsumeSlowly int64                    `json:"whichBrokerWhenConsumeSlowly"`
 }
 
 // SetOrderly makes a choice that no subscription changes.

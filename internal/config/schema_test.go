@@ -12,7 +12,8 @@ import (
 )
 
 func TestTagsAreValid(t *testing.T) {
-	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "guard", "traits", "reload", "important", "doc"}
+	known := []string{"key", "default", "unit", "range", "clamp", "values", "only", "why", "pending", "guard",
+		"traits", "reload", "important", "doc"}
 	tagNames := regexp.MustCompile(`(\w+):"`)
 	seen := map[string]bool{}
 	for _, k := range Keys() {
