@@ -1,6 +1,7 @@
 package transaction
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -92,9 +93,31 @@ func (s *Service) wasCommitted(m *half) bool {
 	return isCommitted
 }
 
+// FollowCopy precedes End. The producer knows only the first half message of its transaction, and
+// retention frees that record once the checker has copied it. h then gets the newest copy.
+func (s *Service) FollowCopy(h *wire.EndTransactionRequestHeader) {
+	at := message.PhyOffset(h.CommitLogOffset)
+	if at >= s.o.Store.MinPhy() {
+		return
+	}
+	var v message.View
+	if _, err := s.o.Store.ReadMessage(at, &v, s.o.CaughtUp); err == nil || store.Pending(err) != nil {
+		return
+	}
+	id := h.MsgID
+	if h.TransactionID != nil {
+		id = cmp.Or(*h.TransactionID, id)
+	}
+	if newest, isFound, _ := s.FindHalf("", h.ProducerGroup, id); isFound {
+		h.CommitLogOffset = int64(newest.PhyOffset)
+		h.TranStateTableOffset = int64(newest.QueueOffset)
+		h.MsgID = id
+	}
+}
+
 // FindHalf returns the newest half message with a UNIQ_KEY that a producer group has sent to a
-// topic, whether or not its transaction is open. It reads the key index, so it misses one that is
-// not indexed yet. The errors are those of Store.Query.
+// topic, or to any topic if that is empty, whether or not its transaction is open. It reads the key
+// index, so it misses one that is not indexed yet. The errors are those of Store.Query.
 func (s *Service) FindHalf(topic, group, id string) (newest Open, ok bool, _ error) {
 	found, err := s.o.Store.Query(store.IndexQuery{Topic: message.HalfTopic, Key: id, Kind: store.IndexUnique, End: math.MaxInt64,
 		Max: sameKeyMax, BytesMax: findBytesMax, SearchesMoved: true})
@@ -104,8 +127,9 @@ func (s *Service) FindHalf(topic, group, id string) (newest Open, ok bool, _ err
 	var m half
 	for records := found.Body; message.ParseView(records, &m.View) == nil; records = records[m.Size:] {
 		m.props.Parse(m.Properties)
-		if string(m.props.Get(message.PropertyRealTopic)) == topic && string(m.props.Get(message.PropertyProducerGroup)) == group {
-			newest = Open{topic, group, id, m.PhyOffset, m.QueueOffset}
+		sentTo := string(m.props.Get(message.PropertyRealTopic))
+		if sentTo == cmp.Or(topic, sentTo) && string(m.props.Get(message.PropertyProducerGroup)) == group {
+			newest = Open{sentTo, group, id, m.PhyOffset, m.QueueOffset}
 			ok = true
 		}
 	}

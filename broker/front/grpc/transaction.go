@@ -133,6 +133,7 @@ func (s *Server) endTransaction(from *call, r *pb.EndTransactionRequest) (proto.
 		return &pb.EndTransactionResponse{Status: statusOK}, nil
 	}
 
+	s.Transactions.FollowCopy(&h)
 	var reply wire.Reply
 	// The error can be ignored here, because reply reports it too.
 	_ = store.AwaitFor(from.copyAccess().Account(), func() (err error) {

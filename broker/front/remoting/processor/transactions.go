@@ -9,6 +9,7 @@ import (
 
 // endTransaction serves END_TRANSACTION (37; EndTransactionProcessor).
 func (s *service) endTransaction(r *Request, h wire.EndTransactionRequestHeader) wire.Reply {
+	s.Transactions.FollowCopy(&h)
 	if err := s.authorizeOffset(r, message.PhyOffset(h.CommitLogOffset)); err != nil {
 		return err.Reply()
 	}
