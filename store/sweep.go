@@ -2,6 +2,7 @@ package store
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -70,7 +71,8 @@ func (c *cleaner) sweep(mayGiveUp bool) (hasFreed bool) {
 	return c.s.moved.Bytes() < before
 }
 
-func (s *sweeper) run() error {
+// run goes on after an error, so that a file that cannot be read keeps no other file.
+func (s *sweeper) run() (failure error) {
 	files := s.s.moved.Files()
 	for i, f := range files {
 		if f.Start >= s.s.MinPhy() {
@@ -80,11 +82,16 @@ func (s *sweeper) run() error {
 		if i+1 < len(files) {
 			end = files[i+1].Start
 		}
-		if err := s.visit(f, end); err != nil {
+		err := s.visit(f, end)
+		if errors.Is(err, errServiceIsRecovering) || s.s.loops.Stopping() {
 			return err
 		}
+		if err != nil {
+			failure = cmp.Or(failure, err)
+			s.files, s.kept = nil, nil // only consecutive files can be joined
+		}
 	}
-	return s.flush()
+	return cmp.Or(failure, s.flush())
 }
 
 // visit decides about a file that has the log offsets up to end.

@@ -1,6 +1,7 @@
 package moved
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -48,6 +49,34 @@ func (r reader) entries(dst []Entry, from, to int64) ([]Entry, error) {
 func (r reader) reportCorrupt(attrs ...any) {
 	r.s.o.ReportLoss(true, r.s.o.Logger.Warn, "skipping a corrupt moved message",
 		slices.Concat([]any{"file", r.f.Path}, attrs, []any{"hint", "see docs/runbooks/corrupt-records.md"})...)
+}
+
+// deriveRuns computes the runs of a file from its entries. An entry has only the key of its queue,
+// so the name comes from a record.
+func (r reader) deriveRuns() ([]Run, error) {
+	entries, err := r.entries(nil, 0, r.f.entries)
+	names := map[uint64]*Name{}
+	var record []byte
+	var v message.View
+	for i := 0; err == nil && i < len(entries); i++ {
+		if names[entries[i].key] != nil {
+			continue
+		}
+		if record, err = r.record(record[:0], &entries[i], &v); errors.Is(err, base.ErrNoRecord) {
+			err = nil
+		} else if err == nil {
+			own := &Name{Topic: string(v.Topic), ID: v.QueueID}
+			names[own.key()] = own
+			for name := range v.LightOffsets() {
+				light := &Name{Topic: string(name), IsLight: true}
+				names[light.key()] = light
+			}
+		}
+	}
+	for i := range entries {
+		entries[i].Queue = names[entries[i].key]
+	}
+	return runsOf(slices.DeleteFunc(entries, func(e Entry) bool { return e.Queue == nil })), err
 }
 
 // search returns the lowest i below n from which on isReached holds for all intact entries.

@@ -123,9 +123,6 @@ func Open(o Options) (*Store, error) {
 func (s *Store) load(f *File) error {
 	err := s.withFile(f, func(file sysio.File) (err error) {
 		f.footer, err = readFooter(file)
-		if err == nil {
-			_, err = readRuns(file, f.footer)
-		}
 		return err
 	})
 	if errors.Is(err, errCorrupt) {
@@ -148,8 +145,13 @@ func (s *Store) withFile(f *File, use func(sysio.File) error) error {
 
 // Runs reads the runs of a file, also those of deleted queues.
 func (s *Store) Runs(f *File) (runs []Run, err error) {
-	err = s.withFile(f, func(file sysio.File) (err error) {
-		runs, err = readRuns(file, f.footer)
+	err = s.read(f, func(r reader) (err error) {
+		runs, err = readRuns(r.file, f.footer)
+		if errors.Is(err, errCorrupt) {
+			s.o.ReportLoss(false, s.o.Logger.Warn, "the list of queues in a file of moved messages is corrupt; using its records",
+				"file", f.Path, "hint", "see docs/runbooks/corrupt-records.md")
+			runs, err = r.deriveRuns()
+		}
 		return err
 	})
 	return runs, err

@@ -211,14 +211,6 @@ func writeIndex(out *bufio.Writer, f *footer, entries []Entry) (runs []Run) {
 		if !e.Unit.IsInner() {
 			order = append(order, uint32(i))
 		}
-		if i == 0 || e.key != entries[i-1].key {
-			runs = append(runs, Run{Name: *e.Queue, First: e.Offset, FirstPhy: e.Unit.Phy})
-		}
-		r := &runs[len(runs)-1]
-		r.End = e.Offset + 1
-		r.LastPhy = e.Unit.Phy
-		r.Entries++
-		r.Bytes += e.Bytes()
 		f.newest = max(f.newest, e.Stored)
 	}
 
@@ -228,6 +220,7 @@ func writeIndex(out *bufio.Writer, f *footer, entries []Entry) (runs []Run) {
 		_, _ = out.Write(be.AppendUint32(out.AvailableBuffer(), number))
 	}
 
+	runs = runsOf(entries)
 	var tail []byte
 	for i := range runs {
 		tail = runs[i].appendTo(tail)
@@ -237,5 +230,21 @@ func writeIndex(out *bufio.Writer, f *footer, entries []Entry) (runs []Run) {
 	f.runBytes = int64(len(tail))
 	f.runSum = checksum(tail)
 	_, _ = out.Write(f.appendTo(tail))
+	return runs
+}
+
+// runsOf describes entries that are in the order of a file.
+func runsOf(entries []Entry) (runs []Run) {
+	for i := range entries {
+		e := &entries[i]
+		if i == 0 || e.key != entries[i-1].key {
+			runs = append(runs, Run{Name: *e.Queue, First: e.Offset, FirstPhy: e.Unit.Phy})
+		}
+		r := &runs[len(runs)-1]
+		r.End = e.Offset + 1
+		r.LastPhy = e.Unit.Phy
+		r.Entries++
+		r.Bytes += e.Bytes()
+	}
 	return runs
 }
