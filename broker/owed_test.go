@@ -305,6 +305,10 @@ func TestLogIsNotHeldForThoseWhoAreOwedNothing(t *testing.T) {
 			b.Admin.FillLog(b)
 			fillDisk(b.Disk.(*faultfs.FS), 87)
 			expectLogFreed(b)
+			if name == "unsubscribed group" {
+				runRetention(b)
+				testutil.Equal(t, "the messages that count as lost", b.Stats().Lost, 0)
+			}
 		})
 	}
 }

@@ -32,8 +32,8 @@ func (b *Broker) connectRetention() {
 
 // hasLostOnlyUnwanted reports whether the messages that have just left a topic were all messages
 // that a group does not want. The offset of a group can stand before such messages, as it does if
-// its filter has skipped them.
+// its filter has skipped them, or if an administrator has ended its interest in the topic.
 func (b *Broker) hasLostOnlyUnwanted(group, topic string) bool {
 	keepsOwed := b.store.ReserveTime(topic, 0) == 0 && !b.store.HasGivenUpUnread() && !b.live.Get().DeletesOwedMessages()
-	return keepsOwed && b.progress.IsActive(group, topic)
+	return b.offsets.HasEndedActivity(group, topic) || (keepsOwed && b.progress.IsActive(group, topic))
 }

@@ -66,17 +66,24 @@ func (t *Table) SkipDowntime(downtime message.Millis) {
 	for _, each := range t.filter(func(Pair) bool { return true }) {
 		p := each.offsets
 		p.mu.Lock()
-		if p.activeAt != 0 {
+		if p.activeAt > longAgo {
 			t.setActiveAt(p, min(p.activeAt+downtime, now))
 		}
 		p.mu.Unlock()
 	}
 }
 
+// longAgo is the time of a pair whose activity was ended. 0 would mean that it is not known yet.
+const longAgo = 1
+
+// HasEndedActivity reports whether EndActivity still applies to a pair.
+func (t *Table) HasEndedActivity(group, topic string) bool {
+	return t.ActiveAt(group, topic) == longAgo
+}
+
 // EndActivity makes a group inactive on a topic until it has a member or a commit there again. Its
 // offsets stay.
 func (t *Table) EndActivity(group, topic string) {
-	const longAgo = 1 // 0 would mean that the time is not known yet
 	if p := t.find([]byte(group), []byte(topic)); p != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
