@@ -20,8 +20,9 @@ type topicSize struct {
 	taken     time.Time
 }
 
-// TopicBytes estimates how many bytes of the local log belong to each topic that has a queue. It
-// takes new samples for at most the given time. A topic that has had no sample yet gets -1.
+// TopicBytes estimates how many bytes of the local log, or moved out of it, belong to each topic
+// that has a queue. It takes new samples for at most the given time. A topic that has had no sample
+// yet gets -1.
 func (m *Monitor) TopicBytes(timeMax time.Duration) map[string]int64 {
 	deadline := time.Now().Add(timeMax)
 	queues, counts := map[string][]*store.Queue{}, map[string]int64{}
@@ -41,6 +42,9 @@ func (m *Monitor) TopicBytes(timeMax time.Duration) map[string]int64 {
 		}
 		sizes[topic] = size
 		bytes[topic] = int64(size.meanBytes*float64(count) + 0.5)
+		for _, q := range queues[topic] {
+			bytes[topic] += q.Moved().Bytes
+		}
 		if size.messages == 0 && count > 0 {
 			bytes[topic] = -1
 		}
