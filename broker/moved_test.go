@@ -257,6 +257,61 @@ func TestCorruptRecordIsListedAndItsNeighboursAreMoved(t *testing.T) {
 	}
 }
 
+func TestMovedFileWithACorruptListOfQueuesKeepsItsMessages(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk, WithLightQueues())
+	expect := leaveAllKinds(b)
+	fillDisk(disk, 87)
+	b.AwaitRetention(1)
+	fillDisk(disk, 50)
+	info, err := disk.Stat(movedDir + "/" + FirstFile)
+	testutil.Must(t, err)
+	flipByte(t, disk, movedDir+"/"+FirstFile, info.Size-70)
+	b.Restart(disk)
+	expect(b)
+}
+
+// The copy needs more space than lies between the two disk limits.
+func TestLargeMoveRejectsNoSend(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		disk.SetCapacity(64<<20, 0)
+		b := startSmall(t, disk, With("messageIndexEnable=false", "mappedFileSizeCommitLog=8388608"))
+		b.Admin.CreateTopic("Away", 1)
+		b.UpdateGroup(`{"groupName":"g"}`)
+		commitOffset(b.Admin, "g", "Away", 0)
+		for range 120 {
+			b.Admin.MustSend(SendHeader("Away", 0, ""), make([]byte, 50_000))
+		}
+		disk.Inject(faultfs.Fault{Op: faultfs.OpSync, Path: movedDir + "/*", Wait: func() { time.Sleep(3 * time.Second) }})
+		for range 2000 {
+			b.Admin.MustSend(SendHeader("Busy", 0, ""), make([]byte, 50_000))
+			time.Sleep(500 * time.Millisecond)
+		}
+		testutil.Equal(t, "the owed messages", len(b.Admin.Drain("Away", 0, 0, 120)), 120)
+	})
+}
+
+func TestProducerCommitsAfterItsHalfMessageWasCopiedAndFreed(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		disk := faultfs.New()
+		disk.SetCapacity(16<<20, 0)
+		b := startSmall(t, disk)
+		half := Transactional{Client: b.Admin}.Begin("Tx", 0, "half", "")
+		for b.Store.Queue(message.HalfTopic, 0).First() == 0 {
+			b.Admin.MustSend(SendHeader("Busy", 0, ""), make([]byte, 50_000))
+			time.Sleep(time.Second)
+		}
+		b.Settle()
+		testutil.Equal(t, "the code of the commit", commitHalf(Transactional{Client: b.Admin}, half).Code, 0)
+		b.Settle()
+		ExpectPull(t, b.Admin.Pull(PullHeader("Tx", 0, 0, "*")), "code 0 next 1 half")
+	})
+}
+
 // Each log file has a few owed messages, which together take a twentieth of the disk.
 func TestFewOwedMessagesNeverFillASmallDisk(t *testing.T) {
 	t.Parallel()

@@ -116,8 +116,9 @@ func (s *Store) measureDisk(pendingFree int64) (diskUse, error) {
 	}
 	// Freeing a file can take a second, and on a small disk a fast producer needs less for the
 	// space between the two limits. An early deletion is harmless only if it spares the owed
-	// messages.
-	worst.fillsSoon = isDefault && worst.rejectRoom < min(s.log.RecentGrowth(), worst.totalBytes/4)
+	// messages. Their copy takes space too until the file is freed, and producers go on meanwhile.
+	toMove := min(s.cleaner.owed.Load().bytesInLog, s.set.SegmentBytes)
+	worst.fillsSoon = isDefault && worst.rejectRoom < min(s.log.RecentGrowth(), worst.totalBytes/4)+toMove/4*5
 	return worst, nil
 }
 
@@ -197,7 +198,7 @@ func (s *Store) creditForDeliveries(disk *diskUse) int64 {
 	// allocation is for the records that are written beside the deliveries.
 	gain, step := s.set.SegmentBytes/16*3, base.AllocationEnd(1, s.set.SegmentBytes)
 	s.deliveryCredit = 0
-	if disk.past.Deliveries < max(gain, step) {
+	if disk.past.Deliveries < max(gain, step) && disk.moveRoom > 0 {
 		s.deliveryCredit = max(min(gain+2*step, disk.moveRoom/2)-disk.past.Deliveries, 0)
 	}
 	return s.deliveryCredit

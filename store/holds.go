@@ -2,11 +2,14 @@ package store
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/dustin/go-humanize"
 
 	"peregrine/internal/message"
 	"peregrine/store/internal/base"
@@ -70,6 +73,7 @@ type owed struct {
 	passed         passed // not beyond the dispatched log
 	holds          []Hold // largest first
 	bytes          int64  // of all holds
+	bytesInLog     int64  // the part of bytes that is not moved
 	givesUpExpired bool   // see Store.GivesUpExpired
 }
 
@@ -102,7 +106,8 @@ func (c *cleaner) surveyOwed() {
 		if from >= c.s.newestFileStart() {
 			continue
 		}
-		bytes := c.s.bytesOwed(b, from)
+		inLog := c.s.bytesOwedInLog(b, from)
+		bytes := inLog + movedBytesOwed(b)
 		holder := Hold{Kind: b.Kind, Group: b.Group}
 		h, known := byHolder[holder]
 		if !known || from < h.From {
@@ -114,6 +119,7 @@ func (c *cleaner) surveyOwed() {
 		if bytes > 1 {
 			byHolder[holder] = h
 			next.bytes += bytes
+			next.bytesInLog += inLog
 		}
 	}
 	if c.set().Forcing != base.ForceAlways {
@@ -127,31 +133,38 @@ func (c *cleaner) surveyOwed() {
 	c.surveyTook = time.Since(next.at)
 }
 
-// bytesOwed estimates the size of a backlog whose first owed message is at a log offset.
-func (s *Store) bytesOwed(b Backlog, first message.PhyOffset) (bytes int64) {
-	q := b.Queue
-	if x := q.Moved(); b.From < min(x.End, q.Min()) {
-		from := max(b.From, x.First)
-		share := float64(x.End-from) / float64(x.End-x.First)
-		if b.Only != nil {
-			share = float64(len(b.Only(from, x.End))) / float64(x.Entries)
-		}
-		bytes = int64(min(share, 1) * float64(x.Bytes))
+// movedBytesOwed estimates the size of the moved messages of a backlog.
+func movedBytesOwed(b Backlog) int64 {
+	x := b.Queue.Moved()
+	if b.From >= min(x.End, b.Queue.Min()) {
+		return 0
 	}
+	from := max(b.From, x.First)
+	share := float64(x.End-from) / float64(x.End-x.First)
+	if b.Only != nil {
+		share = float64(len(b.Only(from, x.End))) / float64(x.Entries)
+	}
+	return int64(min(share, 1) * float64(x.Bytes))
+}
+
+// bytesOwedInLog estimates the rest of a backlog whose first owed message is at a log offset.
+func (s *Store) bytesOwedInLog(b Backlog, first message.PhyOffset) int64 {
+	q := b.Queue
 	from, end := max(b.From, q.Min()), q.Max()
 	if s.HasTier() || s.log.IsReplica() {
 		from, _ = q.Search(min(from, end), end, first) // after an error, the whole queue counts
 	}
 	if from >= end {
-		return bytes
+		return 0
 	}
-	return bytes + estimateBytes(claimsOf([]portion{{b, max(from, q.Min()), end}}, allKinds), 1)
+	return estimateBytes(claimsOf([]portion{{b, max(from, q.Min()), end}}, allKinds), 1)
 }
 
 // forecast fills in when the holds stop the sends, and gives the log the words for a rejected send.
 // last is the result of the previous survey.
 func (c *cleaner) forecast(next, last *owed) {
 	disk, elapsed := c.disk(), next.at.Sub(last.at)
+	isStopped := c.isHeld.Load() && (disk.rejectRoom <= 0 || errors.Is(c.s.AppendError(), ErrDiskFull))
 	for i := range next.holds {
 		h := &next.holds[i]
 		var age time.Duration
@@ -173,7 +186,7 @@ func (c *cleaner) forecast(next, last *owed) {
 		// All that the hold does not take will be deleted when its space is needed.
 		stored := int64(c.s.Wrote()-c.s.MinPhy()) + c.s.moved.Bytes()
 		room := max(disk.rejectRoom+max(stored-h.Bytes, 0), 0)
-		if isStopped := disk.rejectRoom <= 0 && c.isHeld.Load(); isStopped && 4*h.Bytes >= next.holds[0].Bytes {
+		if isStopped && 4*h.Bytes >= next.holds[0].Bytes {
 			room = 0
 		}
 		h.IsLarge = 3*h.Bytes >= room
@@ -204,11 +217,16 @@ func (c *cleaner) explainRejection(holds []Hold) string {
 		return `the log has messages that consumers are still owed; an administrator can see why with "peregrine health"`
 	}
 	var holders, remedies []string
-	for _, h := range holds[:min(len(holds), holdersNamedMax)] {
-		if 4*h.Bytes >= holds[0].Bytes {
-			holders = append(holders, h.Holder())
+	for _, h := range holds {
+		if 4*h.Bytes < holds[0].Bytes {
+			break
 		}
-		if 4*h.Bytes >= holds[0].Bytes && !slices.Contains(remedies, h.Remedy()) {
+		if len(holders) == holdersNamedMax {
+			holders = append(holders, `more groups, which "peregrine group list" shows`)
+			break
+		}
+		holders = append(holders, fmt.Sprintf("%s (%s, from topic %s)", h.Holder(), humanize.IBytes(uint64(h.Bytes)), h.Topic))
+		if !slices.Contains(remedies, h.Remedy()) {
 			remedies = append(remedies, h.Remedy())
 		}
 	}

@@ -34,7 +34,7 @@ const (
 	sampleUnits    = 32
 	verdictSamples = 4
 	// holdersNamedMax bounds the holders that a rejected send names.
-	holdersNamedMax = 3
+	holdersNamedMax = 8
 	// holdsMax bounds the holds that are reported, and growthWindow is the time over which their
 	// growth is averaged.
 	holdsMax     = 100

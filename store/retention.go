@@ -74,7 +74,8 @@ type cleaner struct {
 
 	owed           atomic.Pointer[owed]   // of the last survey; never nil
 	passedOnMaster atomic.Pointer[passed] // see Store.SetOwedOnMaster
-	// isHeld says that the last pass wanted to delete a file, and has kept it for owed messages.
+	// isHeld says that the last pass wanted to delete a file, and has kept it for owed messages,
+	// or that only moved messages were left.
 	// The next passes try again at any hour, so that a seek or a deletion frees the space soon.
 	isHeld        atomic.Bool
 	hasLostUnread atomic.Bool // see Store.HasGivenUpUnread
@@ -224,6 +225,7 @@ func (c *cleaner) deleteExpired(now time.Time) (isStuck bool) {
 	for deleted < c.set().Batch {
 		f := c.s.log.OldestDeletable()
 		if f == nil {
+			isHeld = c.s.moved.Bytes() > 0 && c.pressure().isUrgent()
 			return true
 		}
 		known, err := c.factsOfAge(f, now)

@@ -352,7 +352,11 @@ func FuzzSnapshot(f *testing.F) {
 func (f *fixture) fill(full bool) {
 	f.t.Helper()
 	if f.Disk.SetCapacity(0, 0); full {
-		f.Disk.SetCapacity(1<<30, 1<<30/100*99)
+		// In one step, the store would grant the deliveries a credit.
+		for percent := range int64(10) {
+			f.Disk.SetCapacity(1<<30, 1<<30/100*(90+percent))
+			f.sleep(2 * time.Second)
+		}
 	}
 	f.sleep(20 * time.Second)
 	f.equal("disk full", f.Store.AppendError() != nil, full)
