@@ -176,7 +176,8 @@ type uploadedTier struct {
 	end message.PhyOffset
 }
 
-func (u *uploadedTier) Uploaded() message.PhyOffset { return u.end }
+func (u *uploadedTier) Uploaded() message.PhyOffset    { return u.end }
+func (u *uploadedTier) GaplessFrom() message.PhyOffset { return 0 }
 
 // A store that has lost its manifest recognises its tier by that record.
 func TestFileWithLastUploadedRecordStays(t *testing.T) {
