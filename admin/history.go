@@ -112,7 +112,7 @@ func (h *historian) addPosition(ctx context.Context, group string) error {
 	detail := fmt.Sprint("the group's offset is ", offsets.ConsumerOffset)
 	if kind != "waiting" && h.subscribesDifferently(ctx, group) {
 		kind = "unknown"
-		detail += "; its members subscribe differently, so the message may have reached none of them"
+		detail += "; its members subscribe differently, so the message may still be on its way to one of them"
 	}
 	h.events = append(h.events, Event{Group: group, Kind: kind, Detail: detail})
 	return nil

@@ -53,6 +53,7 @@ func (b *Broker) openServices() (err error) {
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
 		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers,
+		HandOver: func(p fetch.Passage) (message.QueueOffset, error) { return b.redelivery.HandOver(p) },
 	})
 	b.transactions = b.newTransactions(halves)
 	b.delays, err = delay.Open(delay.Options{
@@ -90,7 +91,7 @@ func (b *Broker) openServices() (err error) {
 	b.pops.ServeLite(b.lite)
 	b.redelivery = redelivery.New(redelivery.Options{
 		Config: b.live, Store: b.store, Produce: b.produce, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets,
-		Pops: b.pops, Delays: b.delays, Light: b.light, Logger: b.logger, IndexLag: b.engine.IndexLag,
+		Pops: b.pops, Delays: b.delays, Light: b.light, Locks: b.locks, Logger: b.logger, IndexLag: b.engine.IndexLag,
 		IsMaster: func() bool { return b.role.IsMaster() },
 	})
 	b.deletions = deletion.New(deletion.Options{

@@ -7,7 +7,8 @@
 // Revalidate and scans again. A Blocking scan must be preceded by Prepare.
 //
 // request.go and scan.go are the ordinary pull. sql.go adds SQL92 filters, kinds.go the optional
-// store kinds, and stale.go the queues that have become shorter.
+// store kinds, stale.go the queues that have become shorter, and members.go the groups whose
+// members have different filters.
 package fetch
 
 import (
@@ -41,6 +42,8 @@ type Options struct {
 	Stats       *stats.Table
 	MemoryBytes int64           // physical memory of the machine
 	Ledgers     *budget.Ledgers // optional
+	// HandOver is redelivery.Service.HandOver.
+	HandOver func(Passage) (end message.QueueOffset, _ error)
 }
 
 // Service serves pulls. It is safe for concurrent use.
@@ -54,6 +57,7 @@ type Service struct {
 	polls       *longpoll.Table
 	stats       *stats.Table
 	filters     *filter.Cache
+	handOver    func(Passage) (message.QueueOffset, error)
 	memoryBytes int64
 	queues      *budget.Pool                  // see findQueue
 	spareQueues *account.Slots                // what tenants may add beyond the limit of queues
@@ -73,7 +77,7 @@ func New(o Options) *Service {
 	cluster := []byte(o.Config.BrokerClusterName)
 	s := &Service{
 		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
-		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes,
+		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes, handOver: o.HandOver,
 		queues:     o.Ledgers.Open(budget.Queues),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}

@@ -58,6 +58,8 @@ type Request struct {
 	skipped        bool   // Skip has moved Offset
 	rewound        Status // the response if rewindIfStale has moved Offset, and else StatusFound
 
+	handedTo message.QueueOffset // see members.go
+
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
 }
@@ -152,6 +154,7 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 
 	r.pending = nil
 	r.skipped = false
+	r.handedTo = 0
 	r.MaxBytes = 0
 	if r.filter.IsSQL() {
 		// An invalid expression rejects the pull, so nothing may take effect before it is parsed.
@@ -172,6 +175,7 @@ func (s *Service) accept(h *wire.PullMessageHeader, lite bool, mode store.ReadMo
 	}
 	s.fill(r, h, topic, group)
 	r.GroupSysFlag = groupConfig.GroupSysFlag
+	s.noteRetryPull(r)
 	r.rewound = s.rewindIfStale(r, h, lite)
 	if r.rewound != StatusFound {
 		return 0, nil
@@ -405,13 +409,12 @@ func (s *Service) heartbeatFilter(
 			"the consumer group["+string(h.ConsumerGroup)+"] is forbidden for topic["+topic.Name()+"]")
 	}
 	member, isMember := group.InterestOf(conn)
-	if member.Rejection != nil {
-		return nil, 0, member.Rejection
-	}
+	// A client that filters by itself would drop the messages that only other members select.
+	mayClientFilter := !group.IsDivided() || group.Broadcasting()
 	// After a restart, the first heartbeat of a Java client may have only a fingerprint, and its
 	// subscriptions come up to 30 s later. Its pulls name the type of its filter, and it checks
 	// tags itself. The filter of another member could skip messages that this member wants.
-	if isMember && member.Subscriptions == nil && bytes.Equal(h.ExpressionType, tagType) {
+	if isMember && member.Subscriptions == nil && bytes.Equal(h.ExpressionType, tagType) && mayClientFilter {
 		return unfiltered, 0, nil
 	}
 	subscription := cmp.Or(member.Subscriptions[topic.Name()], group.Subscription(h.Topic))
@@ -431,7 +434,7 @@ func (s *Service) heartbeatFilter(
 		// all messages meanwhile. No client evaluates SQL92. Some do not name it in their pulls, so
 		// the known subscription must be of tags too.
 		group.MarkOutdated()
-		if filter.IsTag(wire.Borrow(h.ExpressionType)) && filter.IsTag(subscription.ExpressionType) {
+		if filter.IsTag(wire.Borrow(h.ExpressionType)) && filter.IsTag(subscription.ExpressionType) && mayClientFilter {
 			return unfiltered, 0, nil
 		}
 		return nil, 0, wire.NewError(wire.ResponseSubscriptionNotLatest, "the consumer's subscription not latest")

@@ -73,6 +73,9 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < scanAttemptsMax; tries++ {
 		err = s.scan(r, mode, res)
 	}
+	if err == nil && res.hasPassedOver(r) {
+		err = s.keepForOthers(r, mode, res)
+	}
 	res.Code = res.Status.code(r.Offset)
 	if res.Code == wire.ResponsePullOffsetMoved && s.movesInPlace(r, res) {
 		res.Code = wire.ResponsePullRetryImmediately
@@ -258,7 +261,11 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 	wanted := max(min(r.Count, max(cfg.MaxTransferCountOnMessageInMemory, cfg.MaxTransferCountOnMessageInDisk)), 1)
 	// Without a bound, a filter that matches nothing would walk the whole queue in one pull.
 	scanMax := message.QueueOffset(min(max(cfg.MaxFilterMessageSize/unitBytes, wanted), scanUnitsMax))
-	c := r.queue.Cursor(r.Offset, min(res.Max, r.Offset+scanMax), res.units[:], mode)
+	end := min(res.Max, r.Offset+scanMax)
+	if r.handedTo > r.Offset {
+		end = min(end, r.handedTo)
+	}
+	c := r.queue.Cursor(r.Offset, end, res.units[:], mode)
 	c.Expect(wanted + 1) // usually every unit matches, and one more shows that the result is full
 	if mode == store.Blocking {
 		res.consumer = store.Consumer{Group: r.group.Name(), Conn: uint64(r.Conn), Account: r.Account, Filter: r.filter, Count: wanted}

@@ -325,8 +325,8 @@ func (d *examination) checkSubscribed(p *Progress, t *topicHistory) bool {
 }
 
 // checkSubscriptions adds a finding, and returns true, if the members subscribe differently. It
-// does not wait for a window: a pulling member passes over the messages that only the other members
-// select from the first moment, even if the difference is only due to a rolling update.
+// does not wait for a window: the messages that only the other members select are delayed from the
+// first moment, even if the difference is only due to a rolling update.
 func (d *examination) checkSubscriptions() bool {
 	var examples, all []diagnosis.Subscription
 	// The empty string stands for a member that has not declared its subscriptions yet, which is no
@@ -353,8 +353,8 @@ func (d *examination) checkSubscriptions() bool {
 		others = " (of " + plural.Count(len(examples), "different subscription") + ")"
 	}
 	d.add(diagnosis.Finding{Cause: diagnosis.DifferentSubscriptions, Subscriptions: all, Text: fmt.Sprintf(
-		"The members subscribe differently: %s to [%s] and %s to [%s]%s, so some members may wait "+
-			"for the others, and a member that pulls skips what only the others select; "+
+		"The members subscribe differently: %s to [%s] and %s to [%s]%s, so a message that only the other members "+
+			"select is delayed, and a queue of a topic that only the other members have is not read; "+
 			"give all members the same topics and filters, or give each subscription a group of its own.",
 		examples[0].Member, examples[0].Subscription, examples[1].Member, examples[1].Subscription, others)})
 	return true

@@ -28,7 +28,9 @@ type copying struct {
 	group  *groups.Group
 	source string // the topic to which the message was sent
 	route  route
+	queue  message.QueueID
 	v      *message.View
+	cause  string // why it is a dead letter, if no consumer has failed it
 	// isFresh is set for a redelivery, which has all its attempts again. A moved retry has not.
 	isFresh bool
 }
@@ -74,6 +76,9 @@ func (c *copying) properties() []byte {
 	if c.isFresh {
 		set(message.PropertyRedrivenFrom, c.v.OffsetID())
 	}
+	if c.cause != "" {
+		set(message.PropertyDeadCause, c.cause)
+	}
 	p.Delete(message.PropertyPopReturns)
 
 	// ORIGIN_GROUP is set only for a POP retry topic or a lite topic. Other groups can read those
@@ -98,7 +103,7 @@ func (c *copying) properties() []byte {
 func (s *Service) store(c *copying, properties []byte, wait bool) error {
 	m := store.Message{Record: c.v.Record(), Account: c.by, Purpose: account.SentBack}
 	m.Topic = []byte(s.topicOf(c))
-	m.QueueID = 0
+	m.QueueID = c.queue
 	m.Properties = properties
 	if c.isFresh {
 		m.ReconsumeTimes = 0

@@ -5,6 +5,7 @@
 // the other kind, so this package copies a message to where the group looks for it now:
 //
 //   - Redeliver does so on request, for a dead letter or any other message.
+//   - HandOver does so for a message that a pull passes over, and that another member selects.
 //   - Run does so for retries that were left behind when the group changed its protocol.
 //
 // A lite group has no retry topic. Its copy enters the lite topic, and names the group.
@@ -15,6 +16,7 @@
 //	copy.go       where a copy goes, and what it looks like
 //	redeliver.go  the request
 //	move.go       retries that no member reads
+//	members.go    members with different filters
 //	skip.go       skipping and counting retries
 //	deadletters.go  keeping unhandled dead letters when their log file goes
 package redelivery
@@ -27,9 +29,11 @@ import (
 	"peregrine/broker/pop"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/locks"
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/config"
+	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/store/light"
 )
@@ -37,6 +41,7 @@ import (
 // Producer is the part of produce.Service that stores the copies.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
+	Await(end message.PhyOffset) error
 }
 
 // Options are the dependencies of a Service. All are required.
@@ -51,6 +56,7 @@ type Options struct {
 	Pops    *pop.Service
 	Delays  *delay.Service
 	Light   *light.Service
+	Locks   *locks.Table
 	Logger  *slog.Logger
 	// IsMaster reports whether the broker may append.
 	IsMaster func() bool

@@ -9,6 +9,14 @@ const (
 	// movesPerStep is how many retries of one queue are moved before those of the next.
 	movesPerStep = 256
 
+	// These bound the waits of members.go. For queueWaitMax, a queue waits for the end of a
+	// deployment. For readerWaitMax, a copy waits until a member that selects it reads a retry
+	// queue. For memberWaitMax, it waits for such a member to connect, as members do after a
+	// restart.
+	queueWaitMax  = 10 * time.Minute
+	readerWaitMax = time.Hour
+	memberWaitMax = 2 * time.Minute
+
 	// growthBytes is more than the store adds to the properties of a copy, for a lite topic.
 	growthBytes = 320
 

@@ -3,6 +3,7 @@ package redelivery
 import (
 	"context"
 	"slices"
+	"time"
 
 	"peregrine/broker/delay"
 	"peregrine/broker/tables/groups"
@@ -24,19 +25,21 @@ type stranded struct {
 
 // Run moves stranded retries until ctx ends. Only a master calls it.
 func (s *Service) Run(ctx context.Context) {
-	var seen map[stranded]bool
+	var seen map[stranded]time.Time // since when
 	for loop.Sleep(ctx, scanInterval) {
 		var lasting []stranded
-		found := map[stranded]bool{}
+		found := map[stranded]time.Time{}
 		for _, at := range s.findStranded() {
-			found[at] = true
-			if seen[at] {
+			found[at] = time.Now()
+			if since, wasSeen := seen[at]; wasSeen {
+				found[at] = since
 				lasting = append(lasting, at)
 			}
 		}
 		seen = found
+		isDone := func(at stranded) bool { return ctx.Err() != nil || !s.moveSome(at, time.Since(seen[at])) }
 		for len(lasting) > 0 && ctx.Err() == nil {
-			lasting = slices.DeleteFunc(lasting, func(at stranded) bool { return ctx.Err() != nil || !s.moveSome(at) })
+			lasting = slices.DeleteFunc(lasting, isDone)
 		}
 	}
 }
@@ -97,7 +100,7 @@ func (s *Service) isStranded(at stranded) bool {
 }
 
 // moveSome moves some retries of a queue, and reports whether more can follow at once.
-func (s *Service) moveSome(at stranded) (hasMore bool) {
+func (s *Service) moveSome(at stranded, waited time.Duration) (hasMore bool) {
 	if !s.isStranded(at) {
 		return false
 	}
@@ -106,7 +109,11 @@ func (s *Service) moveSome(at stranded) (hasMore bool) {
 	if !isReady {
 		return false
 	}
-	next, moved, err := s.copyFrom(at, max(from, at.queue.First()))
+	next, moved, err := s.copyFrom(at, max(from, at.queue.First()), s.placingOf(at, waited))
+	isWaiting := err == errAwaitsReader
+	if isWaiting {
+		err = s.giveEachMemberARetryQueue(at)
+	}
 	if moved > 0 {
 		s.moved.Add(moved)
 		s.o.Logger.Info("moved retries to where their group reads them now", "group", group, "from", at.queue.Topic(), "messages", moved)
@@ -118,11 +125,11 @@ func (s *Service) moveSome(at stranded) (hasMore bool) {
 	if err != nil && store.Pending(err) == nil {
 		s.o.Logger.Warn("moving retries failed; will retry", "group", group, "from", at.queue.Topic(), "err", err)
 	}
-	return err == nil && next > from && next < at.queue.Max()
+	return err == nil && !isWaiting && next > from && next < at.queue.Max()
 }
 
 // copyFrom returns the first offset that it has not dealt with, also after an error.
-func (s *Service) copyFrom(at stranded, from message.QueueOffset) (next message.QueueOffset, moved uint64, _ error) {
+func (s *Service) copyFrom(at stranded, from message.QueueOffset, places placing) (next message.QueueOffset, moved uint64, _ error) {
 	end := min(from+movesPerStep, at.queue.Max())
 	for next = from; next < end; next++ {
 		var v message.View
@@ -138,7 +145,7 @@ func (s *Service) copyFrom(at stranded, from message.QueueOffset) (next message.
 			// The record belongs to another group whose retry topic has the same name.
 			continue
 		}
-		if err := s.move(at, &v); err != nil {
+		if err := s.move(at, &v, places); err != nil {
 			return next, moved, err
 		}
 		moved++
@@ -153,12 +160,19 @@ func (s *Service) isOwn(at stranded, v *message.View) bool {
 	return belongsTo(at.group.Name(), v)
 }
 
-func (s *Service) move(at stranded, v *message.View) error {
+func (s *Service) move(at stranded, v *message.View, places placing) (err error) {
 	c := &copying{by: s.o.Offsets.OwnerOf(at.group.Name(), at.queue.Topic()), group: at.group, source: at.popped, route: byPull, v: v}
 	if at.popped == "" {
 		source, _ := message.GetProperty(v.Properties, message.PropertyRetryTopic)
 		c.source = string(source)
 		c.route = byPop
+	} else {
+		c.queue, err = places.queueFor(v)
+	}
+	if err == errUnreachable {
+		return s.storeUnreachable(c)
+	} else if err != nil {
+		return err
 	}
 	properties := c.properties()
 
@@ -168,6 +182,7 @@ func (s *Service) move(at stranded, v *message.View) error {
 		s.o.Logger.Warn("a retry cannot follow its group, since its topic is gone or its properties are too long; storing a dead letter",
 			"group", at.group.Name(), "id", v.ID())
 		c.route = asDeadLetter
+		c.queue = 0
 		properties = v.Properties
 	}
 	return s.store(c, properties, false)

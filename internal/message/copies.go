@@ -13,7 +13,7 @@ func IsStaleProperty(name []byte) bool {
 	case PropertyDelay, PropertyWait, PropertyRealTopic, PropertyRealQueueID, PropertyTransactionPrepared, PropertyTransactionCheckTimes,
 		PropertyTranPreparedQueueOffset, PropertyReconsumeTime, PropertyMaxReconsumeTimes, PropertyConsumeStartTime, PropertyPopCK,
 		PropertyFirstPopTime, PropertyStartDeliverTime, PropertyTimerEngine, PropertyCRC32, PropertyInnerMultiDispatch,
-		PropertyInnerMultiQueueOffset, PropertyMinOffset, PropertyMaxOffset, PropertyDeadSince:
+		PropertyInnerMultiQueueOffset, PropertyMinOffset, PropertyMaxOffset, PropertyDeadSince, PropertyDeadCause:
 		return true
 	// The timer properties are listed by name and not matched by prefix, because an application's
 	// own property may begin with TIMER_ too.

@@ -72,6 +72,10 @@ const PropertyRedrivenFrom = "REDRIVEN_FROM"
 // of the first letter, in ms.
 const PropertyDeadSince = "DEAD_SINCE"
 
+// PropertyDeadCause says why the broker has made a dead letter of a message that no consumer has
+// failed. It is peregrine's own.
+const PropertyDeadCause = "DEAD_CAUSE"
+
 // PropertyUnverifiedSender names the user who has sent a retry or a dead letter itself, and may not
 // publish to the topic that it is said to be from. It is peregrine's own.
 const PropertyUnverifiedSender = "UNVERIFIED_SENDER"

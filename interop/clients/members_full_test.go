@@ -152,18 +152,36 @@ func TestPullingMembersWithDifferentFilters(t *testing.T) {
 		r.admin("topic create T --queues 4")
 		r.join("old", "paid")
 		r.awaitWork("old", "paid")
+
+		// A deployment renames the tag. Both members work, and each gets all that it selects.
+		r.join("new", "refund")
+		paid, refunds := r.put("paid", "paid", 40, 4), r.put("refund", "refund", 40, 4)
+		r.awaitAll("new", refunds)
+		r.awaitAll("old", paid)
+		r.awaitAll("new", r.put("refund", "later", 40, 4))
+		if wrong := slices.IndexFunc(r.received("old"), func(body string) bool { return slices.Contains(refunds, body) }); wrong >= 0 {
+			r.t.Errorf("the old member has got %s", r.received("old")[wrong])
+		}
+
+		last := r.put("refund", "last", 40, 4)
+		r.do("stop old")
+		r.awaitAll("new", last)
+	}, "push-4.9.4", "push-5.5.0", "push-go", "push-cpp")
+}
+
+// A pull consumer reads no retry topic, so the queues of the old member wait until it has gone.
+func TestLitePullMembersWithDifferentFilters(t *testing.T) {
+	eachClient(t, nil, func(r *memberRun) {
+		r.admin("topic create T --queues 4")
+		r.join("old", "paid")
+		r.awaitWork("old", "paid")
 		r.join("new", "paid||refund")
 		r.awaitWork("new", "paid")
-		r.awaitWork("old", "paid")
-
-		r.join("other", "refund")
-		r.awaitClientLog("this consumer gets no queues")
-		r.awaitAll("G", r.put("paid", "beside", 80, 4))
+		refunds := r.put("refund", "refund", 40, 4)
+		r.awaitClientLog("only another member of group G selects")
 		r.do("stop old")
-		r.awaitAll("new", r.put("paid", "paid", 80, 4), r.put("refund", "refund", 80, 4))
-		r.do("stop new")
-		r.awaitAll("other", r.put("refund", "last", 8, 4))
-	}, "push-4.9.4", "push-5.5.0", "push-go")
+		r.awaitAll("new", refunds)
+	}, "lite-4.9.4", "lite-5.5.0")
 }
 
 func TestGRPCMembersWithDifferentFilters(t *testing.T) {

@@ -258,7 +258,7 @@ func TestHistoryCountsTheAttemptsOfAGRPCGroup(t *testing.T) {
 	id = c.Fields(c.OK("produce go-divided ok -t c --json"), "id")
 	interop.Await(t, "the skip", func() error {
 		out, _, _ := c.Try("message history go-divided " + id)
-		return interop.Unless(strings.Contains(out, "may have reached none of them"), "%s", out)
+		return interop.Unless(strings.Contains(out, "may still be on its way"), "%s", out)
 	})
 }
 

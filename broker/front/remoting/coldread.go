@@ -1,6 +1,7 @@
 package remoting
 
 import (
+	"errors"
 	"sync"
 
 	"peregrine/broker/fetch"
@@ -84,6 +85,9 @@ func (r *pullRequest) notRead(res *fetch.Result, err error) frontend.Outcome {
 	if read := store.DiskRead(err); read != nil {
 		r.diskRead = read
 		return frontend.Outcome{Next: frontend.AwaitsDisk}
+	}
+	if rejection, ok := errors.AsType[*wire.Error](err); ok {
+		return frontend.Outcome{Err: rejection}
 	}
 	store.ChargeFetch(err, r.Account)
 	if fetched := store.Pending(err); fetched != nil && r.front.MayAwaitTier() {

@@ -105,9 +105,11 @@ type ConsumerGroup struct {
 	outdated      atomic.Uint64 // number of calls to MarkOutdated
 	rebalances    atomic.Uint64
 	isDivided     atomic.Bool
+	dividedSince  atomic.Int64 // steady time
 
 	// mu lets event loops read members and each Interest. Their writers also hold Registry.change.
-	mu sync.RWMutex
+	mu           sync.RWMutex
+	retryPullers map[message.QueueID]ConnID // guarded by mu alone; see NoteRetryPull
 
 	// Guarded by Registry.change.
 	members     map[ConnID]*member
@@ -129,8 +131,7 @@ type ConsumerGroup struct {
 type member struct {
 	Client
 	Interest
-	bytes   int64 // see chargeMember
-	refused warning
+	bytes int64 // see chargeMember
 	// The result of declaration for the member's latest subscriptions. It is empty until the member
 	// sends some.
 	declared string
@@ -143,9 +144,6 @@ type member struct {
 
 	cohort   *cohort // nil until the member sends subscriptions
 	inCohort linked.Element[*member]
-	// waiters are the members that wait outside the list of members because of this member.
-	waiters   linked.List[*member]
-	inWaiters linked.Element[*member]
 }
 
 // GroupSettings are the group-wide fields of the latest heartbeat.
@@ -220,14 +218,11 @@ func (r *Registry) find(group string) *ConsumerGroup { return r.LookupGroup([]by
 // ConsumerIDs returns the client ids of a group's members, sorted and each once. A client that has
 // connected again may still have its old connection, and takes only the first share of the queues
 // for its id. Apache RocketMQ lists it twice, which leaves the second share without a consumer.
-// Members that wait are left out; see filters.go.
 func (r *Registry) ConsumerIDs(group string) (ids []string) {
 	r.change.Lock()
 	if g := r.find(group); g != nil {
 		for _, m := range g.members {
-			if m.Rejection == nil {
-				ids = append(ids, m.ID)
-			}
+			ids = append(ids, m.ID)
 		}
 	}
 	r.change.Unlock()

@@ -39,7 +39,7 @@ func TestLargeGroupGetsFewNotificationsAndAlwaysTheLast(t *testing.T) {
 	})
 }
 
-// Each examination of a waiting member allocates its rejection, so the allocations count the work.
+// The allocations count the work.
 func TestRollingDeploymentTakesLinearWork(t *testing.T) {
 	allocations := func(members uint32) float64 {
 		return testing.AllocsPerRun(1, func() {
@@ -59,9 +59,7 @@ func TestRollingDeploymentTakesLinearWork(t *testing.T) {
 	}
 }
 
-// After any changes, a member waits only for a listed member, and the indexes keep nothing of the
-// members that have left.
-func TestNoMemberWaitsWithoutACause(t *testing.T) {
+func TestIndexesKeepNothingOfTheMembersThatHaveLeft(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		p, r := &fakePeers{}, registry()
 		const slots = 6
@@ -71,19 +69,6 @@ func TestNoMemberWaitsWithoutACause(t *testing.T) {
 				r.ConnClosed(ConnID(slot))
 			} else {
 				r.Heartbeat(beat(p.client(slot, fmt.Sprint(slot%4), 1), consumer("g", subscription("T", tags, 1))))
-			}
-			g := r.find("g")
-			if g == nil {
-				continue
-			}
-			for _, m := range g.members {
-				hasCause := false
-				for _, other := range g.members {
-					hasCause = hasCause || (other.Rejection == nil && other.ID != m.ID && m.rejectionBeside(other) != nil)
-				}
-				if m.Rejection != nil && !hasCause {
-					rt.Fatalf("connection %d waits without a cause: %s", m.Conn, m.Rejection.Remark)
-				}
 			}
 		}
 		for slot := range ConnID(slots + 1) {

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/broker/filter"
 	"peregrine/broker/tables/names"
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -192,7 +193,7 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	wanted := data.SubscriptionDataSet[:min(len(data.SubscriptionDataSet), TopicsPerGroupMax)]
 	m := g.members[from.Conn]
 	before := m.Subscriptions
-	isReseated := r.declare(g, m, wanted)
+	g.declare(m, wanted)
 	r.warnOnConflict(g, from)
 
 	old := g.Subscriptions()
@@ -218,7 +219,7 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 		changed = changed || had == nil
 	}
 	g.subscriptions.Store(&fresh)
-	return changed || len(fresh) != len(old) || isReseated, rewritten
+	return changed || len(fresh) != len(old), rewritten
 }
 
 // warnOnConflict logs a warning if two members have different subscriptions. That is normal
@@ -229,6 +230,9 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, from *Client) {
 	for _, c := range g.cohorts {
 		switch other := c.sample(); {
 		case other.declared != m.declared:
+			if !g.IsDivided() {
+				g.dividedSince.Store(int64(message.SteadyNow()))
+			}
 			g.isDivided.Store(true)
 			if suppressed, write := g.conflict.due(from.LastSeen); write {
 				r.logger.Warn("members of a consumer group subscribe differently",

@@ -121,9 +121,7 @@ func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain
 	delete(g.members, conn)
 	g.mu.Unlock()
 	g.leaveCohort(gone)
-	gone.inWaiters.Remove()
 	r.unindexMember(g, gone)
-	r.seatWaiters(g, gone)
 	for other := range g.members {
 		if g.chargedTo == conn {
 			r.chargeGroup(g, other)

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -39,34 +41,114 @@ func sendTagged(b *Broker, ids ...string) {
 	b.Settle()
 }
 
-func TestPullHasItsMembersFilterAndANarrowNewcomerWaits(t *testing.T) {
-	t.Parallel()
-	b := Start(t)
-	sendTagged(b, "p1", "r1", "x1")
-	list := wire.ConsumerGroupRequestHeader{ConsumerGroup: "G"}
-	listed := func(c *Client) string { return string(c.MustCall(wire.RequestGetConsumerListByGroup, list, "").Body) }
-	old := joinWithTags(b, "old", 1, "p")
-	wide := joinWithTags(b, "wide", 2, "p", "r")
-	narrow := joinWithTags(b, "narrow", 3, "r")
-	joinWithTags(b, "old", 1, "p").Close() // a second connection of a listed client is no newcomer
-	ExpectPull(t, old.Pull(pushPull(0, 1)), "code 0 next 3 p1")
-	ExpectPull(t, wide.Pull(pushPull(0, 2)), "code 0 next 3 p1 r1")
-	ExpectPull(t, b.Connect().Pull(pushPull(0, 1)), "code 0 next 3 p1 r1 x1") // the client of an unknown connection filters
-
-	ExpectRemark(t, narrow.Pull(pushPull(0, 3)), wire.ResponseSystemError, "its filter [r] for topic T would skip messages")
-	narrow.Write(narrow.FrameOf(wire.RequestGetConsumerListByGroup, list))
-	rejection := narrow.Receive()
-	for !rejection.IsResponse() {
-		rejection = narrow.Receive()
+// joinAsPushConsumer is joinWithTags with the retry topic, or with an SQL92 filter.
+func joinAsPushConsumer(b *Broker, id, expression string) *Client {
+	c := b.Connect()
+	subscription := fmt.Sprintf(`{"topic":"T","subString":%q,"tagsSet":["%s"],"subVersion":1}`,
+		expression, strings.ReplaceAll(expression, "||", `","`))
+	if strings.Contains(expression, "=") {
+		subscription = SQLSubscription("T", expression, 1)
 	}
-	ExpectRemark(t, rejection, wire.ResponseSystemError, "this consumer gets no queues")
-	testutil.Equal(t, "the members", listed(narrow), `{"consumerIdList":["old","wide"]}`)
+	c.Request(wire.RequestHeartBeat, fmt.Appendf(nil, `{"clientID":%q,"consumerDataSet":[{"groupName":"G","messageModel":"CLUSTERING",`+
+		`"subscriptionDataSet":[%s,{"topic":"%%RETRY%%G","subString":"*","subVersion":1}]}]}`, id, subscription))
+	return c
+}
 
-	subscribeToTags(old, "old", 4, "x")
-	testutil.Equal(t, "the members after a change of a filter", listed(wide), `{"consumerIdList":["wide"]}`)
-	wide.Close()
-	testutil.Eventually(t, "the newcomer's turn", func() bool { return listed(narrow) == `{"consumerIdList":["narrow"]}` })
-	ExpectPull(t, narrow.Pull(pushPull(0, 3)), "code 0 next 3 r1")
+func retryPull(id int32) *wire.PullMessageHeader {
+	h := pushPull(0, 1)
+	h.Topic, h.QueueID = []byte("%RETRY%G"), id
+	return h
+}
+
+// waitAsMembers lets time pass while the members stay connected.
+func waitAsMembers(d time.Duration, members ...*Client) {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
+		for _, c := range members {
+			c.MustCall(wire.RequestGetMinOffset, wire.TopicQueueRequestHeader{Topic: "T"}, "")
+		}
+	}
+}
+
+// lasting keeps a member that sends no further heartbeat.
+var lasting = With("channelExpiredTimeout=36000000", "enablePropertyFilter=true")
+
+func TestMessageThatAPullPassesOverReachesTheMemberThatSelectsIt(t *testing.T) {
+	t.Parallel()
+	for name, filters := range map[string][2]string{
+		"a tag is added": {"p", "p||r"}, "a tag is renamed": {"p", "r"}, "SQL92": {"TAGS = 'p'", "TAGS = 'r'"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			InVirtualTime(t, func(t *testing.T) {
+				b := Start(t, lasting)
+				sendTagged(b, "p1", "r1", "x1", "r2", "p2")
+				old, next := joinAsPushConsumer(b, "old", filters[0]), joinAsPushConsumer(b, "next", filters[1])
+				list := old.MustCall(wire.RequestGetConsumerListByGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: "G"}, "")
+				testutil.Equal(t, "the members", string(list.Body), `{"consumerIdList":["next","old"]}`)
+				ExpectPull(t, old.Pull(retryPull(0)), "code 19 next 0")
+				ExpectPull(t, old.Pull(pushPull(0, 1)), "code 0 next 5 p1 p2")
+
+				// The only retry queue belongs to the old member, so the broker adds another.
+				waitAsMembers(time.Minute, old, next)
+				ExpectPull(t, next.Pull(retryPull(1)), "code 19 next 0")
+				waitAsMembers(time.Minute, old, next)
+				copies := next.Pull(retryPull(1))
+				ExpectPull(t, copies, "code 0 next 2 r1 r2")
+				ExpectPull(t, old.Pull(retryPull(0)), "code 19 next 0")
+				copied := Records(t, copies.Body)[0]
+				testutil.Contains(t, "the copy", Plain(copied.Properties), "RETRY_TOPIC=T|")
+				testutil.Equal(t, "the attempts of the copy", copied.ReconsumeTimes, 0)
+			})
+		})
+	}
+}
+
+func TestCopyForAnotherMemberOutlastsARestartAndEndsAsADeadLetter(t *testing.T) {
+	t.Parallel()
+	for name, wantDead := range map[string]bool{"the deployment ends": false, "the member is never reached": true} {
+		t.Run(name, func(t *testing.T) {
+			InVirtualTime(t, func(t *testing.T) {
+				b := Start(t, lasting, OnDisk(faultfs.New()))
+				sendTagged(b, "p1", "r1")
+				joinAsPushConsumer(b, "next", "r")
+				ExpectPull(t, joinAsPushConsumer(b, "old", "p").Pull(pushPull(0, 1)), "code 0 next 2 p1")
+
+				b.Restart(b.Disk)
+				members := []*Client{joinAsPushConsumer(b, "old", "p")}
+				waitAsMembers(time.Minute, members...) // the other member is slow to connect again
+				members = append(members, joinAsPushConsumer(b, "next", "r"))
+				if !wantDead {
+					members[0].Close()
+					waitAsMembers(time.Minute, members[1])
+					ExpectPull(t, members[1].Pull(retryPull(0)), "code 0 next 1 r1")
+					return
+				}
+				waitAsMembers(time.Hour, members...)
+				letters := b.Connect().Pull(PullHeader("%DLQ%G", 0, 0, "*"))
+				ExpectPull(t, letters, "code 0 next 1 r1")
+				letter := Records(t, letters.Body)[0]
+				testutil.Contains(t, "the dead letter", Plain(letter.Properties), "UNIQ_KEY=r1|", "DEAD_CAUSE=the members of the group had")
+			})
+		})
+	}
+}
+
+// A pull consumer reads no retry topic, and a copy would overtake in an orderly group.
+func TestQueueWaitsForTheEndOfADeploymentIfACopyWouldNotDo(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, lasting)
+		sendTagged(b, "p1", "x1", "r1", "p2")
+		old, next := joinWithTags(b, "old", 1, "p"), joinWithTags(b, "next", 1, "r")
+		ExpectPull(t, old.Pull(pushPull(0, 1)), "code 0 next 2 p1")
+		ExpectRemark(t, old.Pull(pushPull(2, 1)), wire.ResponseSystemError, "only another member of group G selects the message")
+		// A client that has yet to announce its filter would drop r1 itself.
+		ExpectRemark(t, b.Connect().Pull(pushPull(0, 1)), wire.ResponseSubscriptionNotLatest, "not latest")
+		ExpectRemark(t, old.Pull(pushPull(2, 2)), wire.ResponseSubscriptionNotLatest, "not latest")
+
+		waitAsMembers(10*time.Minute, old, next)
+		ExpectPull(t, old.Pull(pushPull(2, 1)), "code 0 next 4 p2")
+		ExpectPull(t, b.Connect().Pull(PullHeader("%DLQ%G", 0, 0, "*")), "code 0 next 1 r1")
+	})
 }
 
 func receiveOfTags(expression string) *pb.ReceiveMessageRequest {

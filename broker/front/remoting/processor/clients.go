@@ -70,12 +70,6 @@ func (s *service) heartbeat(r *Request) wire.Reply {
 	if overShare != nil && len(beat.Consumers) == 0 {
 		return overShare.Reply()
 	}
-	// The Go client logs the error of a heartbeat, but not that of a request for the members.
-	for i := 0; i < len(beat.Consumers) && r.Cmd.IsFromGoClient(); i++ {
-		if rejection := s.Clients.DueRejection(beat.Consumers[i].GroupName, r.Conn, s.SteadyNow()); rejection != nil {
-			return rejection.Reply()
-		}
-	}
 
 	// Report success even if some groups were over the user's share, and mention that only in the
 	// remark. The Java client learns the broker's version only from a successful heartbeat, and the
@@ -136,11 +130,6 @@ func (s *service) unregisterClient(r *Request, h wire.UnregisterClientRequestHea
 
 // consumerList serves GET_CONSUMER_LIST_BY_GROUP (38).
 func (s *service) consumerList(r *Request, h wire.ConsumerGroupRequestHeader) wire.Reply {
-	if !r.Cmd.IsFromGoClient() { // see heartbeat
-		if rejection := s.Clients.DueRejection(h.ConsumerGroup, r.Conn, s.SteadyNow()); rejection != nil {
-			return rejection.Reply()
-		}
-	}
 	ids := s.Clients.ConsumerIDs(h.ConsumerGroup)
 	if len(ids) == 0 {
 		return wire.Reply{Code: wire.ResponseSystemError, Remark: "no consumer for this group, " + names.Quote(h.ConsumerGroup),

@@ -1,7 +1,9 @@
 package peregrine.interop;
 
 import java.util.Arrays;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
+import org.apache.rocketmq.client.exception.MQClientException;
 import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
@@ -59,7 +61,18 @@ final class PromiseScenarios {
         send(producer, vendor, 5000, "__STARTDELIVERTIME", System.currentTimeMillis() + 5000);
         Message batched = new Message(topic, "3000", new byte[1]);
         MessageAccessor.putProperty(batched, "TIMER_DELAY_SEC", "3");
-        producer.send(Arrays.asList(batched, new Message(topic, "0", new byte[1])));
+        List<Message> batch = Arrays.asList(batched, new Message(topic, "0", new byte[1]));
+        try {
+            producer.send(batch);
+        } catch (MQClientException e) {
+            if (!(e.getCause() instanceof UnsupportedOperationException)) {
+                throw e;
+            }
+            // The client 5.5 itself rejects a delayed message in a batch.
+            for (Message message : batch) {
+                producer.send(message);
+            }
+        }
         session.awaitDeliveries(8);
     }
 
