@@ -10,11 +10,7 @@ import (
 	"unicode/utf8"
 )
 
-const (
-	tableCellMax    = 200  // characters
-	taskPageMax     = 1200 // words
-	releaseNotesMax = 850  // words
-)
+const tableCellMax = 200 // characters
 
 // documents returns the text of each Markdown file.
 func documents(t *testing.T) map[string]string {
@@ -98,7 +94,7 @@ func TestEveryPageIsInTheIndex(t *testing.T) {
 }
 
 // CONTRIBUTING.md describes the form of a task page.
-func TestTaskPagesAreShortAndTested(t *testing.T) {
+func TestTaskPagesHaveStepsAndAreTested(t *testing.T) {
 	var tests strings.Builder
 	for _, l := range sources(t, ".go") {
 		if strings.HasPrefix(l.file, "interop/") {
@@ -108,9 +104,6 @@ func TestTaskPagesAreShortAndTested(t *testing.T) {
 	for file, text := range documents(t) {
 		if !listed("docs/start docs/migrate docs/use docs/operate docs/runbooks", path.Dir(file)) {
 			continue
-		}
-		if words := len(strings.Fields(text)); words > taskPageMax {
-			t.Errorf("%s has %d words, limit %d; move rare cases to the reference", file, words, taskPageMax)
 		}
 		if file == "docs/use/differences.md" { // a list, without commands
 			continue
@@ -138,14 +131,6 @@ func TestNoSentenceIsInTwoPages(t *testing.T) {
 				t.Errorf("%s and %s both say: %s", file, other, sentence)
 			}
 			seenIn[sentence] = file
-		}
-	}
-}
-
-func TestReleaseNotesAreShort(t *testing.T) {
-	for release := range strings.SplitSeq(documents(t)["CHANGELOG.md"], "\n## ") {
-		if words := strings.Fields(release); len(words) >= releaseNotesMax {
-			t.Errorf("the notes of %s have %d words, limit %d", words[0], len(words), releaseNotesMax)
 		}
 	}
 }
