@@ -88,7 +88,8 @@ func (s *sweeper) run() (failure error) {
 		}
 		if err != nil {
 			failure = cmp.Or(failure, err)
-			s.files, s.kept = nil, nil // only consecutive files can be joined
+			s.files = nil // only consecutive files can be joined
+			s.kept = nil
 		}
 	}
 	return cmp.Or(failure, s.flush())

@@ -92,7 +92,7 @@ func queryReply(found *store.IndexResult, lag int64, rebuilding bool) wire.Reply
 		why = wire.RemarkQueryLimit
 	}
 	if found.Records == 0 && found.Truncated {
-		return failure(wire.ResponseSystemError, "no message found: the search ended at a limit on its work; search a shorter range of time")
+		return failure(wire.ResponseSystemError, "no message found: the search ended at a limit on its work; narrow its range of time")
 	}
 	if found.Records == 0 && found.Corrupt {
 		return failure(wire.ResponseSystemError, "no message found: "+why)
