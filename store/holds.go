@@ -85,6 +85,10 @@ func (r RetentionStats) NotableHold() Hold {
 	return Hold{}
 }
 
+// SetTimerBytes says how large the files of the pending timers are. Retention does not keep them,
+// but the operator of a full disk must hear of them.
+func (s *Store) SetTimerBytes(bytes int64) { s.cleaner.timerBytes.Store(bytes) }
+
 // surveyOwed finds the holds, and publishes the result. It reads one unit for each queue with a
 // backlog, and some more if the backlog begins before the newest file. The caller holds passMu.
 func (c *cleaner) surveyOwed() {
@@ -97,6 +101,9 @@ func (c *cleaner) surveyOwed() {
 		next.passed.others = c.s.MinPhy() // no file can go, so spare the services the question
 	}
 	byHolder := map[Hold]Hold{}
+	if timers := c.timerBytes.Load(); timers > c.disk().totalBytes/timerHoldShare {
+		byHolder[Hold{Kind: BacklogDelayed}] = Hold{Kind: BacklogDelayed, Topic: message.TimerTopic, From: c.s.newestFileStart(), Bytes: timers}
+	}
 	for _, b := range backlogs {
 		from := c.s.firstOwed(b)
 		if b.Kind == BacklogUnconsumed {

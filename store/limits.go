@@ -35,6 +35,8 @@ const (
 	verdictSamples = 4
 	// holdersNamedMax bounds the holders that a rejected send names.
 	holdersNamedMax = 8
+	// Pending timers count as a hold once they take more than 1/timerHoldShare of the disk.
+	timerHoldShare = 20
 	// holdsMax bounds the holds that are reported, and growthWindow is the time over which their
 	// growth is averaged.
 	holdsMax     = 100

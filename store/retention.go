@@ -56,6 +56,8 @@ type cleaner struct {
 	// pending counts the bytes of deleted files that are not yet freed.
 	pending atomic.Int64
 	counts  retentionCounts
+	// See Store.SetTimerBytes.
+	timerBytes atomic.Int64
 	// deleteMu is held while messages are moved out of a log file and the file is deleted, and
 	// during a sweep. It guards isStopped; see Store.StopDeletions.
 	deleteMu  loop.Mutex

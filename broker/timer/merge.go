@@ -78,6 +78,7 @@ func (s *Service) reportSpace() {
 		return
 	}
 	size := s.pending.diskBytes()
+	s.opts.Store.SetTimerBytes(size)
 	path := s.dir.path
 	if size == 0 {
 		path = s.opts.Root // the directory may not exist
