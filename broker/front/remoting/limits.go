@@ -7,7 +7,7 @@ const (
 
 	// heldPullBytes is the memory of a held pull with its entries in the heap and the long-poll
 	// table.
-	heldPullBytes = 640
+	heldPullBytes = 704
 
 	// skippingHoldMax is how long, in ms, a pull stays held after its SQL92 filter has rejected a
 	// message. The response lets the consumer advance its offset.
