@@ -119,7 +119,7 @@ func (s *service) setTopics(r *Request, configs []wire.TopicConfig) *wire.Error 
 // are owed until the second step.
 func (s *service) fitReadQueues(config *wire.TopicConfig) *wire.Error {
 	name, topic := config.TopicName, s.Topics.Find(config.TopicName)
-	if config.ReadQueueNums < 0 {
+	if config.ReadQueueNums < 0 || config.WriteQueueNums > topics.QueueNumsMax {
 		return nil // the table rejects that
 	}
 	if topic == nil {
