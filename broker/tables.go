@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/broker/filter"
 	"peregrine/broker/longpoll"
 	"peregrine/broker/state/statefile"
 	"peregrine/broker/state/statelog"
@@ -112,6 +113,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
 		Notify:       b.notifiesConsumers,
 		Ledgers:      b.ledgers,
+		SavedFilters: func(group, topic string) []*filter.Matcher { return b.progress.SavedFilters(group, topic) },
 		Resubscribed: func(topic string) { b.fetch.WakeTopic(topic) },
 	})
 	return nil

@@ -37,7 +37,7 @@ type sharedLimit struct {
 
 var sharedLimits = []sharedLimit{
 	// What connections and requests hold; see tenantsheld_test.go.
-	{name: "held pulls", shrink: ceiling(100*640, budget.HeldPulls), exhaust: exhaustHeldPulls, served: holdsPulls},
+	{name: "held pulls", shrink: ceiling(100*704, budget.HeldPulls), exhaust: exhaustHeldPulls, served: holdsPulls},
 	{name: "connections", settings: fewConnections, exhaust: exhaustConnections, served: connectsOften},
 	{name: "partial frames", settings: smallMessages, shrink: smallNetwork, exhaust: exhaustInbound, served: sends},
 	{name: "unsent responses", settings: []string{LargeFiles}, exhaust: exhaustOutbound, served: pullsALargeMessage},

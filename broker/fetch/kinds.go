@@ -18,7 +18,7 @@ import (
 // hot: 0 allocs.
 func (s *Service) hiddenMessages(r *Request, c *store.Cursor) (messages int, more bool) {
 	if c.Unit().IsInner() {
-		if r.filter.IsSQL() {
+		if r.selectsEach() {
 			return 1, true // the filter applies to each message, so Views.Message takes the record apart
 		}
 		messages = c.Collapse()

@@ -58,7 +58,9 @@ type Request struct {
 	skipped        bool   // Skip has moved Offset
 	rewound        Status // the response if rewindIfStale has moved Offset, and else StatusFound
 
-	handedTo message.QueueOffset // see members.go
+	// See members.go. member is set during a scan for a member whose group has other filters.
+	handedTo message.QueueOffset
+	member   map[string]*filter.Subscription
 
 	footprint footprint
 	pending   *pendingPull // set until Prepare has parsed the filter and accepted the pull
@@ -410,7 +412,7 @@ func (s *Service) heartbeatFilter(
 	}
 	member, isMember := group.InterestOf(conn)
 	// A client that filters by itself would drop the messages that only other members select.
-	mayClientFilter := !group.IsDivided() || group.Broadcasting()
+	mayClientFilter := !group.MayDiffer() || group.Broadcasting()
 	// After a restart, the first heartbeat of a Java client may have only a fingerprint, and its
 	// subscriptions come up to 30 s later. Its pulls name the type of its filter, and it checks
 	// tags itself. The filter of another member could skip messages that this member wants.
@@ -425,7 +427,7 @@ func (s *Service) heartbeatFilter(
 	if member.Subscriptions[topic.Name()] == nil {
 		// The client has connected again, and has yet to send a heartbeat. The group's subscription
 		// will do only if the members agree.
-		isKnown = h.SubVersion <= subscription.SubVersion && !group.IsDivided()
+		isKnown = h.SubVersion <= subscription.SubVersion && !group.MayDiffer()
 	}
 	if !isKnown {
 		// The heartbeat with the new subscription is still on its way, which can take 30 s. The old
@@ -457,7 +459,8 @@ var unfiltered = &filter.NewSubscription(wire.SubscriptionData{SubString: "*"}).
 // hot: 0 allocs.
 func (s *Service) mayServeUnfiltered(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) bool {
 	return h.IsFromGoClient && !s.config.Load().EnablePropertyFilter && config.ConsumeBroadcastEnable &&
-		!s.groups.ReadForbidden(h.ConsumerGroup, topic.Name())
+		!s.groups.ReadForbidden(h.ConsumerGroup, topic.Name()) &&
+		(s.savedFilters == nil || s.savedFilters(wire.Borrow(h.ConsumerGroup), topic.Name()) == nil)
 }
 
 // suspendOf returns how long the pull may be held.

@@ -68,6 +68,7 @@ func (s *Service) Scan(r *Request, mode store.ReadMode, res *Result) error {
 	if r.pending != nil || !r.filter.Parsed() || r.filter.Parse() != nil {
 		return store.ErrWouldBlock
 	}
+	r.member = s.differingMember(r)
 	err := s.scan(r, mode, res)
 	// If retention deleted the units during the read, the queue has a new minimum.
 	for tries := 1; err != nil && errors.Is(err, store.ErrOutOfRange) && tries < scanAttemptsMax; tries++ {
@@ -295,7 +296,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 			continue
 		}
 		res.old = u.Phy < memoryFrom
-		if r.filter.IsSQL() { // SQL92 selects single messages, whose size the limits below need
+		if r.selectsEach() { // the limits below need the size of the single message
 			*u, err = res.views.Resolve(r.queue, c.Offset(), *u)
 			if err != nil {
 				break
@@ -380,8 +381,8 @@ func (s *Service) view(r *Request, offset message.QueueOffset, u store.Unit, res
 		return nil, store.ErrWouldBlock // converting its body may take long
 	}
 	// Several groups can share a retry topic, so each of its records must be checked for its group.
-	mayBeForeign := r.Restricted && topics.MayBeShared(r.topic.NameBytes())
-	if r.filter.IsSQL() {
+	mayBeForeign := topics.MayBeShared(r.topic.NameBytes()) && (r.Restricted || r.readsOwnRetries())
+	if r.selectsEach() {
 		err = s.viewSelected(r, offset, u, res)
 		if err != nil || m.Record == nil {
 			return nil, err
@@ -398,7 +399,7 @@ func (s *Service) view(r *Request, offset message.QueueOffset, u store.Unit, res
 	}
 
 	switch {
-	case r.Restricted && topics.IsForeignRetry(&m.View):
+	case mayBeForeign && topics.IsForeignRetry(&m.View):
 		res.work += int(u.Size)
 		return nil, nil
 	case m.View.SysFlag&message.SysFlagCompressed != 0 && message.IsGzip(m.View.Body):

@@ -107,6 +107,9 @@ func (s *Service) viewSelected(r *Request, offset message.QueueOffset, u store.U
 // As in ExpressionForRetryMessageFilter, a message in a retry topic passes unless its group has a
 // valid filter for the topic that it came from.
 func (s *Service) filterFor(r *Request, properties []byte) *filter.Matcher {
+	if r.member != nil && r.readsOwnRetries() {
+		return retryFilter(r.member, properties)
+	}
 	name, isRetry := strings.CutPrefix(r.topic.Name(), wire.RetryPrefix)
 	if !isRetry || !s.config.Load().FilterSupportRetry {
 		return r.filter

@@ -84,6 +84,16 @@ func (m *Matcher) Covers(other *Matcher) bool {
 	return !slices.ContainsFunc(other.codes, func(code int32) bool { return !m.Match(message.TagsCode(code)) })
 }
 
+// Equal reports whether two matchers are known to select the same messages.
+func (m *Matcher) Equal(other *Matcher) bool {
+	return m.Covers(other) && other.Covers(m) && slices.Equal(m.tags, other.tags)
+}
+
+// Selects is the exact test of one message. An invalid SQL92 expression selects nothing.
+func (m *Matcher) Selects(v *message.View) bool {
+	return m.Parse() == nil && m.Match(v.TagsCode()) && m.MatchProperties(v.Properties)
+}
+
 // Expression returns the type and the text from which Cache.Lookup makes an equal matcher. m must
 // have come from a Cache.
 func (m *Matcher) Expression() (expressionType, expression string) {

@@ -1,6 +1,9 @@
 package progress
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"strings"
 
 	"peregrine/broker/filter"
@@ -12,6 +15,35 @@ import (
 // A message that a group's filter does not select is not owed. The filter is saved with the
 // group's offsets, so it also applies while the group has no member, after a restart and on a
 // slave. Its text is the type of the expression, a colon and the expression, or "" for no filter.
+// While the members differ, it is the texts of all their filters, each behind severalMark.
+
+const severalMark = "\x01"
+
+func textOf(m *filter.Matcher) string {
+	if m == nil || m.All() {
+		return ""
+	}
+	if expressionType, expression := m.Expression(); expression != "" {
+		return expressionType + ":" + expression
+	}
+	return ""
+}
+
+// SavedFilters implements clients.Options.SavedFilters.
+func (t *Tracker) SavedFilters(group, topic string) (filters []*filter.Matcher) {
+	saved, _ := t.Offsets.Interest(group, topic)
+	texts, isSeveral := strings.CutPrefix(saved, severalMark)
+	if !isSeveral {
+		return nil
+	}
+	for text := range strings.SplitSeq(texts, severalMark) {
+		expressionType, expression, _ := strings.Cut(cmp.Or(text, "TAG:*"), ":")
+		if matcher, rejection := t.Filters.Lookup([]byte(expressionType), []byte(expression)); rejection == nil {
+			filters = append(filters, matcher)
+		}
+	}
+	return filters
+}
 
 // SaveFilters saves the filters of the groups that have members, or have had members that pulled
 // since the last call. Call it every few seconds on a master.
@@ -20,13 +52,7 @@ func (t *Tracker) SaveFilters() {
 		if online := t.Clients.LookupGroup([]byte(group)); online != nil && online.Subscriptions()[topic] != nil {
 			return // the heartbeats tell of all members
 		}
-		text := ""
-		if m != nil && !m.All() {
-			if expressionType, expression := m.Expression(); expression != "" {
-				text = expressionType + ":" + expression
-			}
-		}
-		t.Offsets.SetFilter(group, topic, text)
+		t.Offsets.SetFilter(group, topic, textOf(m))
 	})
 	all, _, _ := t.Groups.Snapshot()
 	for _, g := range all {
@@ -40,9 +66,22 @@ func (t *Tracker) SaveFilters() {
 	}
 }
 
-// filterText counts members that disagree as wanting every message.
+// filterText takes the group's subscription to a topic.
 func filterText(online *clients.ConsumerGroup, s *filter.Subscription) string {
-	if s.Matcher.All() || online.IsDivided() || online.Broadcasting() {
+	if online.Broadcasting() {
+		return ""
+	}
+	if online.MayDiffer() {
+		texts := map[string]bool{}
+		for _, m := range online.Filters(s.Topic) {
+			texts[textOf(m)] = true
+		}
+		if len(texts) < 2 {
+			return ""
+		}
+		return severalMark + strings.Join(slices.Sorted(maps.Keys(texts)), severalMark)
+	}
+	if s.Matcher.All() {
 		return ""
 	}
 	return s.ExpressionType + ":" + s.SubString
@@ -55,7 +94,7 @@ func (t *Tracker) filterOf(group, topic string) *filter.Matcher {
 		text = filterText(online, online.Subscriptions()[topic])
 	}
 	expressionType, expression, hasFilter := strings.Cut(text, ":")
-	if !hasFilter {
+	if !hasFilter || strings.HasPrefix(text, severalMark) {
 		return nil
 	}
 	// A filter with a mistake selects nothing, and the corrected consumer will want the messages.

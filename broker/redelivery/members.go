@@ -24,14 +24,20 @@ import (
 //  2. Run finds the copy there, and moves it to a queue of %RETRY%G that "new" reads. A client does
 //     not filter that topic, so in any other queue the refund would reach the listener of "old".
 //  3. If "new" reads no such queue, Run gives %RETRY%G a queue for each member, and the copy waits.
+//
+// A rebalance can give that queue to "old", and a retry can land in any queue. A pull of %RETRY%G
+// therefore hands over too, from step 1.
 
 // HandOver copies the messages of a passage that only other members select. It returns the offset
 // up to which the pull may go, once the copies are as safe as a send. The error says why that is
 // not the end of the passage.
 func (s *Service) HandOver(p fetch.Passage) (end message.QueueOffset, err error) {
 	online := s.o.Clients.LookupGroup(p.Group.NameBytes())
-	others := slices.DeleteFunc(online.Filters(p.Queue.Topic()), p.Filter.Covers)
-	if len(others) == 0 {
+	if online == nil {
+		return p.From, notCopied(errors.New("the member has left"))
+	}
+	others := slices.DeleteFunc(online.Filters(p.Queue.Topic()), p.Filter.Equal)
+	if len(others) == 0 && p.Member == nil {
 		return p.To, nil
 	}
 	hasCopied := false
@@ -59,9 +65,8 @@ func (s *Service) HandOver(p fetch.Passage) (end message.QueueOffset, err error)
 // it.
 func readIfForOthers(p fetch.Passage, others []*filter.Matcher, offset message.QueueOffset, v *message.View) (bool, error) {
 	u, err := p.Queue.UnitAt(offset)
-	mayBeWanted := slices.ContainsFunc(others, func(f *filter.Matcher) bool { return f.Match(u.Tags) })
-	isOwn := !p.Filter.IsSQL() && p.Filter.Match(u.Tags)
-	if err == nil && !u.IsInner() && (!mayBeWanted || isOwn) {
+	mayBeWanted := p.Member != nil || slices.ContainsFunc(others, func(f *filter.Matcher) bool { return f.Match(u.Tags) })
+	if err == nil && !u.IsInner() && !mayBeWanted {
 		return false, nil
 	}
 	if err == nil {
@@ -69,25 +74,29 @@ func readIfForOthers(p fetch.Passage, others []*filter.Matcher, offset message.Q
 	}
 	if delay.IsLost(err) {
 		return false, nil
+	} else if err != nil {
+		return false, err
 	}
-	isWanted := err == nil && slices.ContainsFunc(others, func(f *filter.Matcher) bool { return selects(f, v) })
-	return isWanted && !selects(p.Filter, v), err
-}
-
-func selects(f *filter.Matcher, v *message.View) bool {
-	return f.Parse() == nil && f.Match(v.TagsCode()) && f.MatchProperties(v.Properties)
+	if _, own := p.FilterOf(v); own == nil || own.Parse() != nil || own.Selects(v) {
+		return false, nil
+	}
+	if p.Member != nil {
+		return belongsTo(p.Group.Name(), v), nil // some member has wanted it
+	}
+	return slices.ContainsFunc(others, func(f *filter.Matcher) bool { return f.Selects(v) }), nil
 }
 
 // copyForOthers lets the queue of some groups wait for the end of the deployment first. A copy
 // would break the order of an orderly group, and a pull consumer reads no retry topic.
 func (s *Service) copyForOthers(p fetch.Passage, online *clients.ConsumerGroup, v *message.View) error {
-	group, topic := p.Group.Name(), p.Queue.Topic()
+	group := p.Group.Name()
+	topic, _ := p.FilterOf(v)
 	readsRetries := s.o.Clients.RetryReaders(group).Pull || s.o.Pops.Active(group, topic)
 	isOrderly := s.o.Locks.Held(group, message.SteadyNow())
 	switch {
 	case !s.o.IsMaster():
 		return fetch.ErrNeedsMaster
-	case (isOrderly || !readsRetries) && online.DividedFor() < queueWaitMax:
+	case (isOrderly || !readsRetries) && p.Member == nil && online.DividedFor() < queueWaitMax:
 		s.o.Logger.Warn("a queue waits for a member that selects its next message", "group", group, "topic", topic, "queue", p.Queue.ID(),
 			"hint", "give all members of the group the same filter")
 		return wire.NewError(wire.ResponseSystemError, fmt.Sprintf("only another member of group %s selects the message at offset %d; "+
@@ -127,7 +136,9 @@ func (s *Service) storeUnreachable(c *copying) error {
 type placing struct {
 	filters []*filter.Matcher // of all members
 	readers map[message.QueueID]*filter.Matcher
-	waited  time.Duration // since the first of these copies was found
+	// A copy has waited since it was stored, but not before its queue was found to have copies.
+	waited time.Duration
+	now    message.Millis
 }
 
 var (
@@ -140,13 +151,13 @@ func (s *Service) placingOf(at stranded, waited time.Duration) placing {
 	if online == nil {
 		return placing{}
 	}
-	return placing{online.Filters(at.popped), online.RetryQueueFilters(at.popped), waited}
+	return placing{online.Filters(at.popped), online.RetryQueueFilters(at.popped), waited, s.o.Store.Now()}
 }
 
 // queueFor returns a queue whose reader selects v.
 func (p placing) queueFor(v *message.View) (message.QueueID, error) {
-	isSelected := func(f *filter.Matcher) bool { return selects(f, v) }
-	isPassedOver := func(f *filter.Matcher) bool { return !selects(f, v) }
+	isSelected := func(f *filter.Matcher) bool { return f.Selects(v) }
+	isPassedOver := func(f *filter.Matcher) bool { return !f.Selects(v) }
 	if !slices.ContainsFunc(p.filters, isPassedOver) {
 		return 0, nil
 	}
@@ -158,7 +169,7 @@ func (p placing) queueFor(v *message.View) (message.QueueID, error) {
 	if slices.ContainsFunc(p.filters, isSelected) {
 		waitMax = readerWaitMax
 	}
-	if p.waited < waitMax {
+	if min(p.waited, (p.now-v.StoreTimestamp).Duration()) < waitMax {
 		return 0, errAwaitsReader
 	}
 	return 0, errUnreachable

@@ -41,6 +41,9 @@ type Options struct {
 	// Resubscribed, if set, is called with no lock held when a group changes its filter expression
 	// for a topic.
 	Resubscribed func(topic string)
+	// SavedFilters, if set, returns the filters that a group had for a topic while its members last
+	// differed, unless they have agreed since. It must not call the Registry.
+	SavedFilters func(group, topic string) []*filter.Matcher
 	// RealTime is realTimeNotifyConsumerChange. Without it, notifications wait for the next Scan.
 	RealTime bool
 	// ExpiredAfter is channelExpiredTimeout in ms; 0 means the default of 120 s.
@@ -68,6 +71,7 @@ type Registry struct {
 	logger       *slog.Logger
 	notify       func(group string) bool
 	resubscribed func(topic string)
+	savedFilters func(group, topic string) []*filter.Matcher
 	realTime     atomic.Bool
 	expiry       message.Millis
 	memory       *budget.Pool
@@ -106,6 +110,7 @@ type ConsumerGroup struct {
 	rebalances    atomic.Uint64
 	isDivided     atomic.Bool
 	dividedSince  atomic.Int64 // steady time
+	absent        atomic.Pointer[absent]
 
 	// mu lets event loops read members and each Interest. Their writers also hold Registry.change.
 	mu           sync.RWMutex
@@ -160,7 +165,7 @@ func NewRegistry(o Options) *Registry {
 		expiry = expiredAfter
 	}
 	r := &Registry{
-		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, expiry: expiry,
+		logger: o.Logger, notify: o.Notify, resubscribed: o.Resubscribed, savedFilters: o.SavedFilters, expiry: expiry,
 		memory:    o.Ledgers.Open(budget.Registrations),
 		producers: make(map[string]map[ConnID]*Client), producerIDs: make(map[string][]*Client), connections: make(map[ConnID]*membership),
 		pending: make(map[string]bool), consumers: make(map[string]*ConsumerGroup), memberIDs: make(map[memberID][]*member),

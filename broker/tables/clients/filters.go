@@ -42,7 +42,7 @@ func (g *ConsumerGroup) InterestOf(conn ConnID) (_ Interest, isMember bool) {
 // some.
 func (g *ConsumerGroup) IsDivided() bool { return g.isDivided.Load() }
 
-// DividedFor returns for how long IsDivided has been true.
+// DividedFor returns for how long MayDiffer has been true.
 func (g *ConsumerGroup) DividedFor() time.Duration {
 	return (message.SteadyNow() - message.Millis(g.dividedSince.Load())).Duration()
 }
@@ -62,7 +62,8 @@ func (g *ConsumerGroup) EachFilter(topic string, yield func(ConnID, *filter.Subs
 	}
 }
 
-// Filters returns the filters of the members that subscribe to a topic, each once. g may be nil.
+// Filters returns the filters of the members that subscribe to a topic, including the absent
+// members.
 func (g *ConsumerGroup) Filters(topic string) []*filter.Matcher {
 	filters := map[*filter.Matcher]bool{}
 	g.EachFilter(topic, func(_ ConnID, s *filter.Subscription) {
@@ -70,7 +71,7 @@ func (g *ConsumerGroup) Filters(topic string) []*filter.Matcher {
 			filters[&s.Matcher] = true
 		}
 	})
-	return slices.Collect(maps.Keys(filters))
+	return slices.AppendSeq(slices.Clone(g.absentFilters()[topic]), maps.Keys(filters))
 }
 
 // NoteRetryPull remembers which member reads a queue of the group's retry topic.

@@ -193,6 +193,11 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	wanted := data.SubscriptionDataSet[:min(len(data.SubscriptionDataSet), TopicsPerGroupMax)]
 	m := g.members[from.Conn]
 	before := m.Subscriptions
+	if isFirst := len(g.Subscriptions()) == 0; isFirst && r.savedFilters != nil {
+		for _, s := range wanted {
+			g.rememberAbsent(s.Topic, r.savedFilters(g.name, s.Topic)...)
+		}
+	}
 	g.declare(m, wanted)
 	r.warnOnConflict(g, from)
 
@@ -230,7 +235,7 @@ func (r *Registry) warnOnConflict(g *ConsumerGroup, from *Client) {
 	for _, c := range g.cohorts {
 		switch other := c.sample(); {
 		case other.declared != m.declared:
-			if !g.IsDivided() {
+			if !g.MayDiffer() {
 				g.dividedSince.Store(int64(message.SteadyNow()))
 			}
 			g.isDivided.Store(true)

@@ -32,6 +32,7 @@ func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) 
 // ConnClosed removes a connection from all its groups and notifies the remaining members.
 func (r *Registry) ConnClosed(conn ConnID) {
 	r.change.Lock()
+	r.noteLostMembers(conn)
 	changed := r.leaveAll(conn)
 	r.change.Unlock()
 	r.notifyGroups(changed)
@@ -121,6 +122,9 @@ func (r *Registry) leave(conn ConnID, m *membership, group string) (othersRemain
 	delete(g.members, conn)
 	g.mu.Unlock()
 	g.leaveCohort(gone)
+	if len(g.cohorts) < 2 {
+		g.isDivided.Store(false)
+	}
 	r.unindexMember(g, gone)
 	for other := range g.members {
 		if g.chargedTo == conn {

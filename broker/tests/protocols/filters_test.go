@@ -204,3 +204,74 @@ func TestOrderedReceiveWaitsForTheMemberThatSelectsAMessage(t *testing.T) {
 	Expect(refund, pb.Code_OK, refund.NotifyClientTermination, &pb.NotifyClientTerminationRequest{})
 	testutil.Equal(t, "the receive after the other member has left", IDs(<-held), "p1#1")
 }
+
+func TestMessageThatAClientWouldDropOrMistakeReachesItsMember(t *testing.T) {
+	t.Parallel()
+	for name, send := range map[string]func(b *Broker, old *Client){
+		"a retry in the queue of the other member": func(b *Broker, old *Client) {
+			b.Connect().MustSend(SendHeader("%RETRY%G", 0, "UNIQ_KEY\x01r1\x02TAGS\x01BB\x02RETRY_TOPIC\x01T\x02"), []byte("r1"))
+			waitAsMembers(time.Minute, old)
+			ExpectPull(b.T.(*testing.T), old.Pull(retryPull(0)), "code 20 next 1")
+		},
+		"tags with the same hash code": func(b *Broker, old *Client) {
+			b.Connect().MustSend(SendHeader("T", 0, "UNIQ_KEY\x01r1\x02TAGS\x01BB\x02"), []byte("r1"))
+			b.Settle()
+			ExpectPull(b.T.(*testing.T), old.Pull(pushPull(0, 1)), "code 20 next 1")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			InVirtualTime(t, func(t *testing.T) {
+				b := Start(t, lasting)
+				b.Connect().CreateTopic("T", 1)
+				old, next := joinAsPushConsumer(b, "old", "Aa"), joinAsPushConsumer(b, "next", "BB")
+				old.Pull(retryPull(0))
+				send(b, old)
+				waitAsMembers(time.Minute, old, next)
+				ExpectPull(t, next.Pull(retryPull(1)), "code 19 next 0")
+				waitAsMembers(time.Minute, old, next)
+				ExpectPull(t, next.Pull(retryPull(1)), "code 0 next 1 r1")
+			})
+		})
+	}
+}
+
+func TestMemberThatIsSlowToConnectAgainMissesNothing(t *testing.T) {
+	t.Parallel()
+	for name, isRestarted := range map[string]bool{"after a restart": true, "after a broken connection": false} {
+		t.Run(name, func(t *testing.T) {
+			InVirtualTime(t, func(t *testing.T) {
+				b := Start(t, lasting, OnDisk(faultfs.New()))
+				sendTagged(b, "p0")
+				old, next := joinAsPushConsumer(b, "old", "p"), joinAsPushConsumer(b, "next", "r")
+				b.Connect().MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}, "")
+				waitAsMembers(time.Minute, old, next)
+				if isRestarted {
+					b.Restart(b.Disk)
+					old = joinAsPushConsumer(b, "old", "p")
+				} else {
+					next.Close()
+					old = joinAsPushConsumer(b, "old", "p")
+				}
+				waitAsMembers(30*time.Second, old)
+				sendTagged(b, "r1")
+				ExpectPull(t, old.Pull(pushPull(0, 1)), "code 0 next 2 p0")
+				staged := PullHeader("%RETRY%G_T", 0, 0, "*")
+				ExpectPull(t, b.Connect().Pull(staged), "code 0 next 1 r1")
+
+				// The copies are not for a group that happens to have the name of their topic.
+				staged.ConsumerGroup = []byte("G_T")
+				ExpectPull(t, b.Connect().Pull(staged), "code 20 next 1")
+			})
+		})
+	}
+}
+
+func TestOrderlyQueueWaitsAndIsNotOvertakenByACopy(t *testing.T) {
+	t.Parallel()
+	b := Start(t, lasting)
+	sendTagged(b, "r1")
+	old := joinAsPushConsumer(b, "old", "p")
+	joinAsPushConsumer(b, "next", "r")
+	old.MustCall(wire.RequestLockBatchMQ, nil, `{"consumerGroup":"G","clientId":"old","mqSet":[{"topic":"T","brokerName":"test","queueId":0}]}`)
+	ExpectRemark(t, old.Pull(pushPull(0, 1)), wire.ResponseSystemError, "this queue waits")
+}

@@ -67,7 +67,7 @@ func TestClientsThatDoNotReadYieldToOneThatDoes(t *testing.T) {
 }
 
 func TestHeldPullsAreLimited(t *testing.T) {
-	for name, c := range map[string]struct{ bytes, held int64 }{"per connection": {64 << 20, 8192}, "in total": {100 * 640, 100}} {
+	for name, c := range map[string]struct{ bytes, held int64 }{"per connection": {64 << 20, 8192}, "in total": {100 * 704, 100}} {
 		t.Run(name, func(t *testing.T) {
 			o := SmallContainer
 			o.Limits.Memory.Ceilings[budget.HeldPulls] = c.bytes
