@@ -126,7 +126,11 @@ func (s *service) fitReadQueues(config *wire.TopicConfig) *wire.Error {
 		config.ReadQueueNums = max(config.ReadQueueNums, config.WriteQueueNums)
 		return nil
 	}
-	old, readable := topic.Config(), config.ReadQueueNums
+	old := topic.Config()
+	if config.ReadQueueNums == 0 && config.WriteQueueNums > 0 { // Go's admin leaves out the number
+		config.ReadQueueNums = max(old.ReadQueueNums, config.WriteQueueNums)
+	}
+	readable := config.ReadQueueNums
 	if readable < min(old.ReadQueueNums, config.WriteQueueNums) {
 		return wire.NewError(wire.ResponseInvalidParameter, fmt.Sprintf("topic %s would have writeQueueNums=%d and readQueueNums=%d, "+
 			"so consumers would lose queues that producers write to; give it as many read queues", name, config.WriteQueueNums, readable))
