@@ -124,11 +124,20 @@ func (m Misreading) Avoid(reply Reply) *Reply {
 // Version.
 func (c *Command) IsFromGoClient() bool { return c.Language == LanguageGo && c.Version != Version }
 
+// isFromNodeClient reports whether c comes from ali-ons. That client calls itself Java, so only its
+// version, which is from before 4.0, tells it from the Java client.
+func (c *Command) isFromNodeClient() bool {
+	const version = 121
+	return c.Language == LanguageJava && c.Version == version
+}
+
 // MayCommitForTool reports whether a commit of an offset can come from an administrator's tool,
-// which waits for the response. Java's consumers do not wait, but those of Go and C++ do.
+// which waits for the response. Java's consumers do not wait, but those of Go and C++ do. The Node
+// client does not wait, but never sets the one-way flag.
 func (c *Command) MayCommitForTool() bool {
+	isJava := c.Language == LanguageJava && !c.isFromNodeClient()
 	isOurs := c.Language == LanguageGo && c.Version == Version
-	return !c.IsOneway() && (c.Language == LanguageJava || isOurs)
+	return !c.IsOneway() && (isJava || isOurs)
 }
 
 // IsTemporary reports whether a code refuses a request that may succeed later. Some clients must

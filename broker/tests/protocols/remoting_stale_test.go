@@ -100,10 +100,11 @@ func TestStaleCommitIsNotStoredWhicheverClientSendsIt(t *testing.T) {
 		version  int32
 		want     string
 	}{
-		"the Go client":  {wire.LanguageGo, 317, "3"},
-		"the C++ client": {wire.LanguageCPP, 63, "3"},
-		"mqadmin":        {wire.LanguageJava, wire.Version, "5"},
-		"our own tools":  {wire.LanguageGo, wire.Version, "5"},
+		"the Go client":   {wire.LanguageGo, 317, "3"},
+		"the C++ client":  {wire.LanguageCPP, 63, "3"},
+		"the Node client": {wire.LanguageJava, 121, "3"},
+		"mqadmin":         {wire.LanguageJava, wire.Version, "5"},
+		"our own tools":   {wire.LanguageGo, wire.Version, "5"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := Start(t, OnDisk(faultfs.New()))
