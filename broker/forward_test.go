@@ -386,6 +386,11 @@ func TestSlaveThatKnowsNoOffsetMakesEachClientAskAgain(t *testing.T) {
 	queryAs(c, wire.LanguageCPP, "unknown")
 	testutil.Equal(t, "the response for C++", codeAndOffset(c.Receive()), "code 0, offset -2")
 
+	// The Node client calls itself Java. But unlike Java, it skips its backlog after a timeout.
+	const nodeVersion = 121
+	c.Write(wire.AppendRequest(nil, c.Encoding, wire.RequestQueryConsumerOffset, c.Next(), 0, wire.LanguageJava, nodeVersion, query, nil))
+	testutil.Equal(t, "the response for Node", codeAndOffset(c.Receive()), "code 0, offset -2")
+
 	// These requests are served in order, so a response to the first would arrive first.
 	queryAs(c, wire.LanguageJava, "unknown")
 	second := queryAs(c, wire.LanguageJava, "g")

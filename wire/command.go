@@ -78,14 +78,14 @@ const (
 	//     of the queue, and so skips the group's backlog.
 	MisreadsRejection
 	// MisreadsAnyFailure is for an offset query of the C++ client, which the Python package
-	// rocketmq wraps. That client skips the backlog after a rejection, and also after a timeout of
-	// 5 s.
+	// rocketmq wraps, and of the Node client. These clients skip the backlog after a rejection, and
+	// also after a timeout of 5 s.
 	MisreadsAnyFailure
 )
 
 // OffsetUnavailable is the C++ client's own value for a consumer offset that it could not read. If
 // a query returns this offset, the client leaves the queue alone, and asks again at its next
-// rebalance (RebalancePush::computePullFromWhere).
+// rebalance (RebalancePush::computePullFromWhere). So does the Node client.
 const OffsetUnavailable = -2
 
 // Misreading returns how the client that has sent c would take a failure of c.
@@ -94,7 +94,7 @@ const OffsetUnavailable = -2
 func (c *Command) Misreading() Misreading {
 	isOffsetQuery := RequestCode(c.Code) == RequestQueryConsumerOffset && !c.IsResponse()
 	switch {
-	case isOffsetQuery && c.Language == LanguageCPP:
+	case isOffsetQuery && (c.Language == LanguageCPP || c.isFromNodeClient()):
 		return MisreadsAnyFailure
 	case isOffsetQuery && c.Version < VersionV5, RequestCode(c.Code) == RequestConsumerSendMsgBack && c.IsFromGoClient():
 		return MisreadsRejection
