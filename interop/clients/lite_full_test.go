@@ -60,17 +60,24 @@ func (r *consumerRun) note(line []byte) {
 	}
 }
 
+// try runs a command once, and returns the answer, which begins with "ok" or "failed".
+func (r *consumerRun) try(line string) (answer string) {
+	r.t.Helper()
+	interop.Must(r.t, r.process.WriteLine(line))
+	select {
+	case answer = <-r.answers:
+	case <-time.After(interop.ClientMax):
+		r.t.Fatalf("no answer to %s: %s", line, interop.LogTail(r.process.LogFile))
+	}
+	return answer
+}
+
 // do repeats a command until it succeeds, and returns its result.
 func (r *consumerRun) do(format string, args ...any) (result string) {
 	r.t.Helper()
 	line := fmt.Sprintf(format, args...)
 	interop.Await(r.t, line, func() error {
-		interop.Must(r.t, r.process.WriteLine(line))
-		select {
-		case result = <-r.answers:
-		case <-time.After(interop.ClientMax):
-			r.t.Fatalf("no answer to %s: %s", line, interop.LogTail(r.process.LogFile))
-		}
+		result = r.try(line)
 		return interop.Unless(strings.HasPrefix(result, "ok "), "%s", result)
 	})
 	return result[len("ok "):]

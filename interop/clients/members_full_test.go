@@ -17,11 +17,23 @@ import (
 	"peregrine/interop"
 )
 
-// These tests show with real clients that a group skips nothing that it has asked for. The programs
-// Members.java, go/members, sdk/go/members and python/scenarios.py read lines such as "push MEMBER
-// GROUP TOPIC FILTER NAMESPACE" and "stop MEMBER", and answer as Lite.java does. The first word may
-// also be lite, grpc, broadcast, or short and shortpop for heartbeats with only a fingerprint. Each
-// delivery prints "got GROUP MEMBER TOPIC BODY".
+// These tests show with real clients that a group skips nothing that it has asked for. Each client
+// has a program, which launchMembers starts. The program reads these lines, and answers each with
+// "ok" or "failed":
+//
+//   - "KIND MEMBER GROUP TOPIC FILTER NAMESPACE" starts a consumer. KIND is push, lite, grpc,
+//     broadcast, or short and shortpop for heartbeats with only a fingerprint. Each delivery prints
+//     "got GROUP MEMBER TOPIC BODY".
+//   - "stop MEMBER" shuts that consumer down.
+//   - "send KIND TOPIC BODY DUE" sends a message, and fails unless the client reports a full
+//     success. DUE is the time of delivery in Unix seconds, or 0 for no delay.
+
+// The supported clients, each with its push consumer. "cpp" is the C++ client inside Python.
+var (
+	remotingClients = []string{"push-4.9.4", "push-5.5.0", "push-go", "push-cpp", "push-node"}
+	grpcClients     = []string{"grpc-5.5.0", "grpc-go", "grpc-node", "grpc-python"}
+	allClients      = slices.Concat(remotingClients, grpcClients)
+)
 
 // memberRun is a broker with one of those programs.
 type memberRun struct {
@@ -33,8 +45,9 @@ type memberRun struct {
 	slave      *interop.Peregrine // nil in most runs
 }
 
-// eachClient runs a test for each client, which is a kind of consumer and a version, "go" or "cpp".
-// With "-proxy" after the version, the client goes through a proxy. With "-slave", see addSlave.
+// eachClient runs a test for each client, which is a kind of consumer and a language or a version
+// of Java's client. With "-proxy" after that, the client goes through a proxy. With "-slave", see
+// addSlave.
 func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients ...string) {
 	interop.PeregrineOnly(t)
 	t.Parallel()
@@ -58,6 +71,11 @@ func eachClient(t *testing.T, conf interop.Conf, run func(*memberRun), clients .
 				r.addSlave()
 			}
 			r.launchMembers(version)
+			defer func() {
+				if t.Failed() {
+					t.Logf("client:\n%s", interop.LogTail(r.process.LogFile))
+				}
+			}()
 			run(r)
 		})
 	}
@@ -76,7 +94,16 @@ func (r *memberRun) launchMembers(version string) {
 	case "cpp":
 		script := interop.Need(t, "python", interop.Tools.PythonProgram)
 		cmd = interop.Command(dir, interop.VenvPython(filepath.Dir(script)), script, "members="+r.broker.NameServer())
-		cmd.Env = append(cmd.Env, "HOME="+dir)
+	case "python":
+		script := interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallPython("sdk/python", "rocketmq") })
+		cmd = interop.Command(dir, interop.VenvPython(filepath.Dir(script)), script, "endpoint="+r.broker.GRPCAddr(), "members")
+	case "node":
+		if r.kind == "grpc" {
+			script := interop.Need(t, "sdk", func() (string, error) { return interop.Tools.InstallNode("sdk/node") })
+			cmd = interop.Command(dir, "node", script, "endpoint="+r.broker.GRPCAddr(), "members")
+		} else {
+			cmd = interop.Command(dir, "node", interop.Need(t, "node", interop.Tools.NodeProgram), "members="+r.broker.NameServer())
+		}
 	default:
 		remoting := interop.Need(t, "members", func() (string, error) { return interop.Tools.ClientClassPath(version) })
 		sdk := interop.Need(t, "members", func() (string, error) { return interop.Tools.SDKJars("5.2.2") })
@@ -166,7 +193,7 @@ func TestPullingMembersWithDifferentFilters(t *testing.T) {
 		last := r.put("refund", "last", 40, 4)
 		r.do("stop old")
 		r.awaitAll("new", last)
-	}, "push-4.9.4", "push-5.5.0", "push-go", "push-cpp")
+	}, remotingClients...)
 }
 
 // A pull consumer reads no retry topic, so the queues of the old member wait until it has gone.
@@ -195,7 +222,7 @@ func TestGRPCMembersWithDifferentFilters(t *testing.T) {
 		r.awaitAll("new", refunds)
 		r.awaitAll("other", voids)
 		r.awaitWork("old", "paid")
-	}, "grpc-5.5.0", "grpc-go")
+	}, grpcClients...)
 }
 
 func TestRunningConsumerFollowsARecreatedTopic(t *testing.T) {
@@ -207,7 +234,7 @@ func TestRunningConsumerFollowsARecreatedTopic(t *testing.T) {
 		r.admin("topic create T --queues 2")
 		// Queue 0 grows past the consumer's position, and queue 1 does not.
 		r.awaitAll("a", r.put("t", "many", 30, 1), r.put("t", "few", 4, 2))
-	}, "push-4.9.4", "push-5.5.0", "lite-5.5.0", "push-go", "push-cpp")
+	}, append([]string{"lite-5.5.0"}, allClients...)...)
 }
 
 func TestRunningConsumerFollowsARestoredStore(t *testing.T) {
@@ -234,7 +261,7 @@ func TestRunningConsumerFollowsARestoredStore(t *testing.T) {
 		time.Sleep(7 * time.Second) // the clients commit every five seconds
 		r.admin("topic update T --perm rw")
 		r.awaitAll("a", bodies)
-	}, "push-4.9.4", "push-5.5.0", "push-go", "push-cpp")
+	}, allClients...)
 }
 
 func TestNewGRPCGroupConsumesAFIFOTopicInOrder(t *testing.T) {

@@ -9,11 +9,17 @@ import org.apache.rocketmq.client.apis.ClientServiceProvider;
 import org.apache.rocketmq.client.apis.consumer.ConsumeResult;
 import org.apache.rocketmq.client.apis.consumer.FilterExpression;
 import org.apache.rocketmq.client.apis.consumer.FilterExpressionType;
+import org.apache.rocketmq.client.apis.message.MessageBuilder;
+import org.apache.rocketmq.client.apis.producer.Producer;
 import org.apache.rocketmq.client.consumer.DefaultLitePullConsumer;
 import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
+import org.apache.rocketmq.client.producer.SendResult;
+import org.apache.rocketmq.client.producer.SendStatus;
 import org.apache.rocketmq.common.consumer.ConsumeFromWhere;
+import org.apache.rocketmq.common.message.Message;
 import org.apache.rocketmq.common.message.MessageExt;
 
 /**
@@ -23,6 +29,8 @@ import org.apache.rocketmq.common.message.MessageExt;
  */
 public final class Members {
     private static final Map<String, AutoCloseable> RUNNING = new HashMap<>();
+    private static Producer grpcProducer;
+    private static DefaultMQProducer remotingProducer;
 
     private static final class Member {
         final String name, group, topic, filter, namespace;
@@ -51,6 +59,7 @@ public final class Members {
                 run(line.split(" ", -1), arguments[0], arguments[1]);
                 System.out.println("ok " + line);
             } catch (Exception e) {
+                e.printStackTrace();
                 System.out.println("failed " + e + " " + e.getCause());
             }
         }
@@ -62,6 +71,16 @@ public final class Members {
             RUNNING.remove(words[1]).close();
             return;
         }
+        if (words[0].equals("send")) {
+            byte[] body = words[3].getBytes(UTF_8);
+            long dueMillis = Long.parseLong(words[4]) * 1000;
+            if (words[1].equals("grpc")) {
+                sendGrpc(endpoint, words[2], body, dueMillis);
+            } else {
+                sendRemoting(nameServer, words[2], body, dueMillis);
+            }
+            return;
+        }
         Member member = new Member(words);
         if (words[0].equals("grpc")) {
             RUNNING.put(member.name, startGrpc(member, endpoint));
@@ -69,6 +88,35 @@ public final class Members {
             RUNNING.put(member.name, startLite(member, nameServer));
         } else {
             RUNNING.put(member.name, startPush(member, nameServer, words[0]));
+        }
+    }
+
+    private static void sendGrpc(String endpoint, String topic, byte[] body, long dueMillis) throws Exception {
+        ClientServiceProvider provider = ClientServiceProvider.loadService();
+        if (grpcProducer == null) {
+            ClientConfiguration configuration = ClientConfiguration.newBuilder().setEndpoints(endpoint).build();
+            grpcProducer = provider.newProducerBuilder().setClientConfiguration(configuration).build();
+        }
+        MessageBuilder message = provider.newMessageBuilder().setTopic(topic).setBody(body);
+        if (dueMillis > 0) {
+            message.setDeliveryTimestamp(dueMillis);
+        }
+        grpcProducer.send(message.build());
+    }
+
+    private static void sendRemoting(String nameServer, String topic, byte[] body, long dueMillis) throws Exception {
+        if (remotingProducer == null) {
+            remotingProducer = new DefaultMQProducer("producer");
+            remotingProducer.setNamesrvAddr(nameServer);
+            remotingProducer.start();
+        }
+        Message message = new Message(topic, body);
+        if (dueMillis > 0) {
+            message.putUserProperty("__STARTDELIVERTIME", Long.toString(dueMillis));
+        }
+        SendResult result = remotingProducer.send(message);
+        if (result.getSendStatus() != SendStatus.SEND_OK) {
+            throw new IllegalStateException(result.toString());
         }
     }
 
@@ -108,7 +156,13 @@ public final class Members {
             messages.forEach(member::report);
             return ConsumeConcurrentlyStatus.CONSUME_SUCCESS;
         });
-        consumer.start();
+        try {
+            consumer.start();
+        } catch (Exception e) {
+            // 4.9.4 keeps the group registered after a timeout in start, and would refuse every further attempt.
+            consumer.shutdown();
+            throw e;
+        }
         return consumer::shutdown;
     }
 

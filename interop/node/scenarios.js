@@ -4,8 +4,10 @@
 // harness.
 //
 // Usage: node scenarios.js namesrv=HOST:PORT run=ID [self=NAME] [peers=N] SCENARIO...
+//        node scenarios.js members=HOST:PORT
 
 const crypto = require('crypto');
+const readline = require('readline');
 const { Producer, Consumer, Message } = require('ali-ons');
 
 // Covers one heartbeat (30 s) plus one rebalance (10 s) of this client.
@@ -216,6 +218,46 @@ async function runOne(name, options) {
   }
 }
 
+// Runs push consumers and a producer. interop/clients/members_full_test.go describes the input and output.
+async function runMembers(nameServer) {
+  const settings = { httpclient: {}, logger, nameSrv: [ nameServer ], onsAddr: '' };
+  let producer;
+
+  async function send(topic, body, dueSeconds) {
+    producer ??= new Producer({ ...settings, instanceName: 'producer', producerGroup: 'producer' }).on('error', console.error);
+    await producer.ready();
+    const message = new Message(topic, '', body);
+    if (dueSeconds > 0) message.setStartDeliverTime(dueSeconds * 1000);
+    const { sendStatus } = await producer.send(message);
+    if (sendStatus !== 'SEND_OK') throw new Error(sendStatus);
+  }
+
+  async function startConsumer(member, group, topic, tags) {
+    const consumer = new Consumer({ ...settings, instanceName: member, consumerGroup: group });
+    consumer.on('error', console.error);
+    consumer.subscribe(topic, tags, async m => console.log('got', group, member, topic, m.body.toString()));
+    await consumer.ready();
+    return consumer;
+  }
+
+  const running = new Map();
+  for await (const line of readline.createInterface({ input: process.stdin })) {
+    const words = line.split(' ');
+    try {
+      if (words[0] === 'stop') {
+        await running.get(words[1]).close();
+      } else if (words[0] === 'send') {
+        await send(words[2], words[3], Number(words[4]));
+      } else {
+        running.set(words[1], await startConsumer(...words.slice(1)));
+      }
+      console.log('ok', line);
+    } catch (error) {
+      console.log('failed', String(error));
+    }
+  }
+}
+
 async function main() {
   const options = {};
   const chosen = [];
@@ -225,6 +267,7 @@ async function main() {
     else if (scenarios[argument]) chosen.push(argument);
     else throw new Error(`no scenario ${argument}`);
   }
+  if (options.members) await runMembers(options.members);
   await Promise.all(chosen.map(name => runOne(name, options)));
   // The client's timers would keep the process alive.
   process.exit(0);

@@ -6,6 +6,7 @@ Usage: python scenarios.py namesrv=HOST:PORT run=ID [batch=whole] SCENARIO...
 
 Pass batch=whole if the broker stores a batch as one message."""
 
+import functools
 import hashlib
 import json
 import os
@@ -295,23 +296,47 @@ def run(session):
 
 
 def run_members(name_server):
-    """Runs push consumers. interop/clients/members_full_test.go describes the input and output."""
+    """Runs push consumers and a producer. interop/clients/members_full_test.go describes the input and output."""
     def say(*words):
         os.write(sys.stdout.fileno(), (" ".join(words) + "\n").encode())
+
+    @functools.cache
+    def start_producer():
+        producer = Producer("producer")
+        producer.set_namesrv_addr(name_server)
+        producer.start()
+        return producer
+
+    def send(topic, body, due_seconds):
+        message = Message(topic)
+        message.set_body(body)
+        if due_seconds:
+            message.set_property("__STARTDELIVERTIME", str(due_seconds * 1000))
+        result = start_producer().send_sync(message)
+        if result.status != 0:
+            raise RuntimeError(result)
+
+    def start_consumer(member, group, topic, tags):
+        consumer = PushConsumer(group)
+        consumer.set_namesrv_addr(name_server)
+        consumer.set_instance_name(member)
+        consumer.subscribe(topic, lambda m: say("got", group, member, topic, m.body.decode()), tags)
+        consumer.start()
+        return consumer
 
     running = {}
     for line in sys.stdin:
         words = line.split()
-        if words[0] == "stop":
-            running.pop(words[1]).shutdown()
-        else:
-            member, group, topic, tags = words[1:5]
-            consumer = running[member] = PushConsumer(group)
-            consumer.set_namesrv_addr(name_server)
-            consumer.set_instance_name(member)
-            consumer.subscribe(topic, lambda m, who=(group, member, topic): say("got", *who, m.body.decode()), tags)
-            consumer.start()
-        say("ok", line.strip())
+        try:
+            if words[0] == "stop":
+                running.pop(words[1]).shutdown()
+            elif words[0] == "send":
+                send(words[2], words[3], int(words[4]))
+            else:
+                running[words[1]] = start_consumer(*words[1:5])
+            say("ok", line.strip())
+        except Exception as error:
+            say("failed", repr(error))
 
 
 def main():

@@ -1,8 +1,9 @@
-// The scenarios "simple", "blocking" and "steady" with the RocketMQ 5 SDK for Node. See interop/README.md.
+// The scenarios "simple", "blocking", "steady" and "members" with the RocketMQ 5 SDK for Node. See interop/README.md.
 'use strict';
 
 const { execSync } = require('node:child_process');
 const crypto = require('node:crypto');
+const readline = require('node:readline');
 const { setTimeout: sleep } = require('node:timers/promises');
 
 const options = Object.fromEntries(process.argv.slice(2).map(argument => argument.split('=')));
@@ -16,7 +17,7 @@ if (sslEnabled) {
 }
 const { ConsumeResult, Producer, PushConsumer, SimpleConsumer } = require('rocketmq-client-nodejs');
 
-const scenario = [ 'blocking', 'steady' ].find(name => name in options) ?? 'simple';
+const scenario = [ 'blocking', 'steady', 'members' ].find(name => name in options) ?? 'simple';
 
 function emit(e, fields) {
   console.log(JSON.stringify({ s: scenario, e, ...fields }));
@@ -94,4 +95,49 @@ async function steady() {
   }
 }
 
-({ simple, blocking, steady })[scenario]().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());
+// Runs push consumers and a producer. interop/clients/members_full_test.go describes the input and output.
+async function members() {
+  const settings = { endpoints: options.endpoint, namespace: '' };
+  let producer;
+
+  async function started(client) {
+    await client.startup();
+    return client;
+  }
+
+  async function send(topic, body, dueSeconds) {
+    producer ??= await started(new Producer({ ...settings, topic }));
+    const deliveryTimestamp = dueSeconds > 0 ? new Date(dueSeconds * 1000) : undefined;
+    await producer.send({ topic, body: Buffer.from(body), deliveryTimestamp });
+  }
+
+  function startConsumer(member, group, topic, tags) {
+    const messageListener = {
+      async consume(m) {
+        console.log('got', group, member, topic, m.body.toString());
+        return ConsumeResult.SUCCESS;
+      },
+    };
+    const subscriptions = new Map([[ topic, tags ]]);
+    return started(new PushConsumer({ ...settings, consumerGroup: group, subscriptions, messageListener }));
+  }
+
+  const running = new Map();
+  for await (const line of readline.createInterface({ input: process.stdin })) {
+    const words = line.split(' ');
+    try {
+      if (words[0] === 'stop') {
+        await running.get(words[1]).shutdown();
+      } else if (words[0] === 'send') {
+        await send(words[2], words[3], Number(words[4]));
+      } else {
+        running.set(words[1], await startConsumer(...words.slice(1)));
+      }
+      console.log('ok', line);
+    } catch (error) {
+      console.log('failed', String(error));
+    }
+  }
+}
+
+({ simple, blocking, steady, members })[scenario]().catch(error => emit('failed', { error: error.stack })).finally(() => process.exit());

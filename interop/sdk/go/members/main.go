@@ -1,11 +1,13 @@
-// Command members runs push consumers of the gRPC SDK for Go. interop/clients/members_full_test.go
-// describes its input and output.
+// Command members runs push consumers and a producer of the gRPC SDK for Go.
+// interop/clients/members_full_test.go describes its input and output.
 package main
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,6 +21,8 @@ func main() {
 		var err error
 		if words := strings.Split(input.Text(), " "); words[0] == "stop" {
 			err = running[words[1]].GracefulStop()
+		} else if words[0] == "send" {
+			err = send(words[2], words[3], words[4])
 		} else {
 			running[words[1]], err = start(words[1], words[2], words[3], words[4], words[5])
 		}
@@ -28,6 +32,32 @@ func main() {
 			fmt.Println("ok", input.Text())
 		}
 	}
+}
+
+// producer is nil until a start has succeeded.
+var producer rmq.Producer
+
+func send(topic, body, dueSeconds string) error {
+	if producer == nil {
+		p, err := rmq.NewProducer(&rmq.Config{Endpoint: os.Args[2], Credentials: &credentials.SessionCredentials{}}, rmq.WithTopics(topic))
+		if err != nil {
+			return err
+		}
+		if err := p.Start(); err != nil {
+			return err
+		}
+		producer = p
+	}
+	due, err := strconv.ParseInt(dueSeconds, 10, 64)
+	if err != nil {
+		return err
+	}
+	m := &rmq.Message{Topic: topic, Body: []byte(body)}
+	if due > 0 {
+		m.SetDelayTimestamp(time.Unix(due, 0))
+	}
+	_, err = producer.Send(context.Background(), m)
+	return err
 }
 
 func start(member, group, topic, tags, namespace string) (rmq.PushConsumer, error) {
