@@ -5,7 +5,6 @@ import (
 
 	"peregrine/broker/delay"
 	"peregrine/broker/fetch"
-	"peregrine/broker/filter"
 	"peregrine/broker/idempotence"
 	"peregrine/broker/lite"
 	"peregrine/broker/pop"
@@ -54,7 +53,7 @@ func (b *Broker) openServices() (err error) {
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
 		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers,
-		SavedFilters: func(group, topic string) []*filter.Matcher { return b.progress.SavedFilters(group, topic) },
+		SavedFilters: b.savedFilters,
 		HandOver:     func(p fetch.Passage) (message.QueueOffset, error) { return b.redelivery.HandOver(p) },
 	})
 	b.transactions = b.newTransactions(halves)

@@ -111,9 +111,7 @@ func (b *Broker) openTables(registrar topics.Registrar) (err error) {
 	b.stats.Share(b.ownerOfStats)
 	b.clients = clients.NewRegistry(clients.Options{
 		Logger: b.logger, RealTime: cfg.RealTimeNotifyConsumerChange, ExpiredAfter: message.Millis(cfg.ChannelExpiredTimeout),
-		Notify:       b.notifiesConsumers,
-		Ledgers:      b.ledgers,
-		SavedFilters: func(group, topic string) []*filter.Matcher { return b.progress.SavedFilters(group, topic) },
+		Notify: b.notifiesConsumers, Ledgers: b.ledgers, SavedFilters: b.savedFilters,
 		Resubscribed: func(topic string) { b.fetch.WakeTopic(topic) },
 	})
 	return nil
@@ -214,4 +212,9 @@ func (b *Broker) forgetAbsentGroups() {
 			b.pulled.RemoveGroup(name)
 		}
 	}
+}
+
+// savedFilters may be called only once the broker is open, since b.progress is made last.
+func (b *Broker) savedFilters(group, topic string) []*filter.Matcher {
+	return b.progress.SavedFilters(group, topic)
 }

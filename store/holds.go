@@ -102,7 +102,8 @@ func (c *cleaner) surveyOwed() {
 	}
 	byHolder := map[Hold]Hold{}
 	if timers := c.timerBytes.Load(); timers > c.disk().totalBytes/timerHoldShare {
-		byHolder[Hold{Kind: BacklogDelayed}] = Hold{Kind: BacklogDelayed, Topic: message.TimerTopic, From: c.s.newestFileStart(), Bytes: timers}
+		h := Hold{Kind: BacklogDelayed, Topic: message.TimerTopic, From: c.s.newestFileStart(), Bytes: timers}
+		byHolder[Hold{Kind: h.Kind}] = h
 	}
 	for _, b := range backlogs {
 		from := c.s.firstOwed(b)

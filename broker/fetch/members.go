@@ -113,7 +113,7 @@ func (s *Service) keepForOthers(r *Request, mode store.ReadMode, res *Result) er
 func (s *Service) referToMaster(r *Request, res *Result) error {
 	const pauseMin = 20 // ms
 	if now := int64(message.SteadyNow()); now-s.referredAt.Swap(now) < pauseMin {
-		return wire.NewError(wire.ResponseSystemError, "the members of the group have different filters, so this queue waits for the master")
+		return wire.NewError(wire.ResponseSystemError, "the group's members have different filters, so this queue waits for the master")
 	}
 	r.AskAgain(res)
 	return nil

@@ -243,7 +243,7 @@ func TestMemberThatIsSlowToConnectAgainMissesNothing(t *testing.T) {
 				b := Start(t, lasting, OnDisk(faultfs.New()))
 				sendTagged(b, "p0")
 				old, next := joinAsPushConsumer(b, "old", "p"), joinAsPushConsumer(b, "next", "r")
-				b.Connect().MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}, "")
+				old.MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}, "")
 				waitAsMembers(time.Minute, old, next)
 				if isRestarted {
 					b.Restart(b.Disk)
@@ -272,6 +272,7 @@ func TestOrderlyQueueWaitsAndIsNotOvertakenByACopy(t *testing.T) {
 	sendTagged(b, "r1")
 	old := joinAsPushConsumer(b, "old", "p")
 	joinAsPushConsumer(b, "next", "r")
-	old.MustCall(wire.RequestLockBatchMQ, nil, `{"consumerGroup":"G","clientId":"old","mqSet":[{"topic":"T","brokerName":"test","queueId":0}]}`)
+	old.MustCall(wire.RequestLockBatchMQ, nil,
+		`{"consumerGroup":"G","clientId":"old","mqSet":[{"topic":"T","brokerName":"test","queueId":0}]}`)
 	ExpectRemark(t, old.Pull(pushPull(0, 1)), wire.ResponseSystemError, "this queue waits")
 }
