@@ -142,6 +142,13 @@ func (s *simulation) observe() {
 			continue
 		}
 		if epoch, _, _ := n.broker().Position(); epoch > c.epoch {
+			// On a small disk, a burst of acknowledgements can fill the master, which then hands
+			// over.
+			if !c.troubled && n.capacity < diskBytes && s.trace.sawDiskFull() {
+				c.planned = false
+				c.seamless = false
+				c.troubled = true
+			}
 			if !c.troubled {
 				s.fail("needless election", "a cluster without faults has gone to epoch %d", epoch)
 			}

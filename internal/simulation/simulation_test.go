@@ -642,6 +642,12 @@ func (t *trace) takeDiskFull() bool {
 	return wasFull
 }
 
+func (t *trace) sawDiskFull() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.diskFull
+}
+
 func (t *trace) sawCorruption() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
