@@ -197,7 +197,4 @@ func writeProtection(c *conf, dir, password string) {
 	c.set("enableRetryTopicV2", true)
 	c.set("autoCreateTopicEnable", false)
 	c.set("autoCreateSubscriptionGroup", false)
-
-	c.section("A full disk refuses new messages, and deletes none that have not expired.")
-	c.set("cleanFileForciblyEnable", false)
 }

@@ -50,9 +50,6 @@ data:
     authenticationEnabled=true
     authorizationEnabled=true
     peregrine.listingsNeedUser=true
-    {{- if not (get (default dict $.Values.config) "peregrine.tier") }}
-    cleanFileForciblyEnable=false
-    {{- end }}
     {{- end }}
     {{- if $.Values.tls.existingSecret }}
     tls.test.mode.enable=false
