@@ -86,6 +86,7 @@ type Stats struct {
 	DeadLetters  uint64 `metric:"dead_letters_total" help:"messages moved to a dead-letter queue"`
 	Replication  ha.Status
 	Snapshots    snapshots.Stats
+	BackupTime   int64 `metric:"last_backup_timestamp_seconds" help:"Unix time at which the last backup succeeded; 0 if none has since the start"`
 
 	Retention    store.RetentionStats
 	LogDirs      map[string]int // see store.Store.LogDirUsage
@@ -116,6 +117,7 @@ func (b *Broker) Stats() Stats {
 	s.Access = b.access.Stats()
 	s.Replication = b.role.Status()
 	s.Snapshots = b.role.replica.Stats()
+	s.BackupTime = b.role.snapshots.BackupTime()
 	s.Light = b.light.Stats()
 	if stats, ok := b.store.KVQueues(); ok {
 		s.KVQueues = &stats

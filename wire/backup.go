@@ -13,6 +13,8 @@ const (
 type ReadLogRequestHeader struct {
 	Offset   int64 `wire:"offset"`
 	MaxBytes int32 `wire:"maxBytes"`
+	// IsSaved tells the broker that a backup of its broker name has just succeeded.
+	IsSaved bool `wire:"saved"`
 }
 
 // ReadLogResponseHeader is the response header of READ_LOG.

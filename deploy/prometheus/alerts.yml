@@ -88,6 +88,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} skipped corrupt records. Run peregrine dump --verify."
 
+      # A broker forgets the time at a restart, so the rule looks back.
+      - alert: PeregrineBackupIsOld
+        expr: time() - (max_over_time(peregrine_last_backup_timestamp_seconds[30d]) > 0) > 36 * 3600 and peregrine_last_backup_timestamp_seconds
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
+
       - alert: PeregrineSyncsSlowly
         expr: histogram_quantile(0.99, rate(peregrine_sync_seconds_bucket[5m])) > 1
         for: 10m

@@ -299,3 +299,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: b}
             exp_annotations: {summary: "Clients had to wait for b for 1.5% of the time. See docs/runbooks/latency-spikes.md."}
+
+  - interval: 4m
+    input_series:
+      - {series: 'peregrine_last_backup_timestamp_seconds{instance="restarted"}', values: 3600x100 0x600}
+      - {series: 'peregrine_last_backup_timestamp_seconds{instance="never saved"}', values: 0x700}
+    alert_rule_test:
+      - {alertname: PeregrineBackupIsOld, eval_time: 36h}
+      - alertname: PeregrineBackupIsOld
+        eval_time: 38h
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: restarted}
+            exp_annotations: {summary: "The last backup of restarted is 1d 13h 0m 0s old."}

@@ -21,6 +21,13 @@ func (s *Server) CheckBackup() error {
 	return err
 }
 
+// NoteBackup records that a backup has succeeded.
+func (s *Server) NoteBackup() { s.savedAt.Store(int64(s.Store.Now() / 1000)) }
+
+// BackupTime returns the Unix time of the last NoteBackup, or 0. It is not saved, because the
+// monitoring system remembers it.
+func (s *Server) BackupTime() int64 { return s.savedAt.Load() }
+
 // ReadLog returns the extent of the log and appends up to n of its bytes to dst. It may wait for
 // the disk.
 //

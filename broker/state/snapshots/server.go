@@ -17,6 +17,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"peregrine/broker/engine"
@@ -53,7 +54,8 @@ func (o Options) storeDir() snapshot.Dir { return snapshot.Dir{FS: o.Files.FS, R
 type Server struct {
 	Options
 	loops    *loop.Group
-	instance string // see wire.ReadLogResponseHeader
+	instance string       // see wire.ReadLogResponseHeader
+	savedAt  atomic.Int64 // see BackupTime
 
 	mu             sync.Mutex // guards the fields below; leaf
 	sessions       map[clients.ConnID]*session

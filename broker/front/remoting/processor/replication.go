@@ -122,6 +122,9 @@ func (s *service) readLog(r *Request, h wire.ReadLogRequestHeader) wire.Reply {
 	if err := s.Snapshots.CheckBackup(); err != nil {
 		return failure(wire.ResponseSystemError, err.Error())
 	}
+	if h.IsSaved {
+		s.Snapshots.NoteBackup()
+	}
 	// A new buffer for each request would keep the garbage collector running, which delays sends.
 	size := int(min(max(h.MaxBytes, 0), logBytesMax))
 	r.Lent = buffer.Get(size)
