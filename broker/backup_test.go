@@ -14,6 +14,7 @@ import (
 	"time"
 
 	. "peregrine/broker/internal/harness"
+	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -39,6 +40,7 @@ type source struct {
 
 func sourceOf(t *testing.T, name string, b *Broker, credentials ...string) *source {
 	o := client.PoolOptions{Timeout: WaitMax, NoRedial: true}
+	o.Security.Network = testutil.NetworkOf(t)
 	if len(credentials) > 0 {
 		o.Security.Credentials = wire.Credentials{AccessKey: credentials[0], SecretKey: credentials[1]}
 	}
@@ -96,7 +98,8 @@ func (s *source) once(code wire.RequestCode, skip int, do func()) *source {
 
 func trySave(t *testing.T, target sysio.FS, master *source, slaves ...backup.Replica) (r backup.Result, warnings string, err error) {
 	r, err = backup.Save(t.Context(), backup.Options{FS: target, Dir: backupDir, Broker: "test", Master: master, Slaves: slaves,
-		Wait: 2 * time.Second, Progress: func(int64, int64) {}, Warn: func(err error) { warnings += err.Error() + "\n" }})
+		Wait: 2 * time.Second, Keep: 7 * 24 * time.Hour, Progress: func(int64, int64) {},
+		Warn: func(err error) { warnings += err.Error() + "\n" }})
 	return r, warnings, err
 }
 
@@ -109,9 +112,21 @@ func save(t *testing.T, target sysio.FS, master *source, slaves ...backup.Replic
 	return result
 }
 
-// tryRestore restores the backup on a disk into the store directory of the same disk.
+func saveAfterALoss(t *testing.T, target sysio.FS, b *Broker) {
+	t.Helper()
+	_, warnings, err := trySave(t, target, sourceOf(t, "master", b))
+	testutil.Must(t, err)
+	testutil.Contains(t, "the warnings", warnings, "does not continue its backup")
+}
+
+// restoreOptions are for restoring the backup on a disk into the store directory of the same disk.
+func restoreOptions(disk *faultfs.FS, like *Broker) backup.RestoreOptions {
+	return backup.RestoreOptions{FS: disk, Config: like.Config, From: filepath.Join(backupDir, "test"), Progress: func(int64, int64) {},
+		Warn: func(error) {}, DeletionsIn: topics.DeletionsIn}
+}
+
 func tryRestore(t *testing.T, disk *faultfs.FS, like *Broker) error {
-	_, err := backup.Restore(t.Context(), disk, like.Config, filepath.Join(backupDir, "test"), func(int64, int64) {})
+	_, err := backup.Restore(t.Context(), restoreOptions(disk, like))
 	return err
 }
 
@@ -139,6 +154,16 @@ func filesOf(disk sysio.FS, dir string) map[string]string {
 		}
 	}
 	return files
+}
+
+// bytesOf returns the size of the files of the backup whose names have a prefix.
+func bytesOf(disk sysio.FS, prefix string) (bytes int64) {
+	for path, content := range filesOf(disk, backupDir) {
+		if strings.HasPrefix(filepath.Base(path), prefix) {
+			bytes += int64(len(content))
+		}
+	}
+	return bytes
 }
 
 func expectError(t *testing.T, err error, text string) {
@@ -299,9 +324,7 @@ func TestBackupCopiesOnlyWhatIsNew(t *testing.T) {
 		if result.Copied != result.LogBytes()-before {
 			t.Errorf("copied %d bytes, but the log has grown from %d to %d", result.Copied, before, result.LogBytes())
 		}
-		if files := filesOf(target, backupDir); len(files) != len(result.Log)+2 {
-			t.Errorf("a backup with %d pieces has the files %q", len(result.Log), slices.Sorted(maps.Keys(files)))
-		}
+		testutil.Equal(t, "the bytes of all pieces", bytesOf(target, "log-"), result.LogBytes())
 		before = result.LogBytes()
 	}
 
@@ -333,11 +356,11 @@ func TestInterruptedBackupLeavesAWholeBackup(t *testing.T) {
 
 	seen, hasResumed := map[int64]bool{}, false
 	for _, cut := range cuts {
-		m, err := backup.Restore(t.Context(), cut.Kill(), b.Config, filepath.Join(backupDir, "test"), func(int64, int64) {})
+		m, err := backup.Restore(t.Context(), restoreOptions(cut.Kill(), b))
 		if err != nil {
 			t.Fatal(err)
 		}
-		seen[m.LogBytes()] = true
+		seen[m.LogBytes] = true
 		copied := save(t, cut, master).Copied
 		hasResumed = hasResumed || (copied > 0 && copied < newer.Copied)
 	}
@@ -429,7 +452,7 @@ func TestBackupFollowsALogThatHasLostItsEnd(t *testing.T) {
 			t.Errorf("a run that has failed has changed %s", path)
 		}
 	}
-	save(t, target, sourceOf(t, "master", b))
+	saveAfterALoss(t, target, b)
 	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaaacc")
 }
 
@@ -445,7 +468,7 @@ func TestBackupFollowsALogThatHasLostTheEndOfAFile(t *testing.T) {
 	b.Restart(earlier)
 	b.Connect().MustSend(SendHeader("T", 0, ""), []byte("c"))
 	sendLarge(b, "d", 1)
-	save(t, target, sourceOf(t, "master", b))
+	saveAfterALoss(t, target, b)
 	expectLarge(t, restored(t, target, b, With(smallLog...)), "aaacd")
 }
 
@@ -457,8 +480,8 @@ func TestBackupOutlastsRetention(t *testing.T) {
 	b.Admin.SendTimer("T", "pending", message.PropertyTimerDelayMs, 3_600_000)
 	sendLarge(b, "a", 9)
 	result := save(t, target, sourceOf(t, "master", b).once(wire.RequestReadLog, 4, func() { b.Expire(t, b.Admin) }))
-	if result.Log[0].Start == 0 || len(filesOf(target, backupDir)) != len(result.Log)+2 {
-		t.Errorf("the backup keeps a part of the log that has expired: %+v", result.Log)
+	if result.First == 0 || bytesOf(target, "log-") != result.LogBytes() {
+		t.Errorf("the backup keeps a part of the log that has expired: %+v", result)
 	}
 	b = restored(t, target, b, With(Expiring...))
 	b.Admin = b.Connect()
@@ -479,8 +502,8 @@ func TestBackupContinuesAnEarlierCopyOfTheTier(t *testing.T) {
 	syncTier(b)
 	copied := tier.Kill()
 	c.MustSend(SendHeader("T", 0, ""), []byte("new"))
-	if result := save(t, target, sourceOf(t, "master", b)); !result.HasTier || result.Log[0].Start == 0 {
-		t.Fatalf("the backup is %+v", result.Manifest)
+	if result := save(t, target, sourceOf(t, "master", b)); !result.HasTier || result.First == 0 {
+		t.Fatalf("the backup is %+v", result)
 	}
 	b = restored(t, target, b, WithObjects(objstore.NewDir(copied, "/tier")), settings)
 	syncTier(b)
@@ -541,17 +564,6 @@ func TestRefusedBackupChangesNothing(t *testing.T) {
 	expectRefused(master, "use a larger disk")
 }
 
-func TestBackupNoticesCorruptRecords(t *testing.T) {
-	t.Parallel()
-	b, target := Start(t, With(smallLog...)), faultfs.New()
-	sendLarge(b, "a", 4)
-	b.Settle() // the broker must not write or read the byte while it changes
-	flipByte(t, b.Disk, "/data/commitlog/"+FirstFile, 30_000)
-	_, _, err := trySave(t, target, sourceOf(t, "master", b))
-	expectError(t, err, "does not match its CRC")
-	expectError(t, tryRestore(t, target, b), "no complete backup")
-}
-
 func flipByte(t *testing.T, disk sysio.FS, path string, at int64) {
 	t.Helper()
 	file, err := disk.OpenFile(path, os.O_RDWR, 0)
@@ -564,41 +576,6 @@ func flipByte(t *testing.T, disk sysio.FS, path string, at int64) {
 	b[0] ^= 0x40
 	if _, err := file.WriteAt(b, at); err != nil || readErr != nil {
 		t.Fatal(err, readErr)
-	}
-}
-
-func TestDamagedBackupIsNotRestored(t *testing.T) {
-	t.Parallel()
-	b, target := Start(t, With(smallLog...)), faultfs.New()
-	master := sourceOf(t, "master", b)
-	sendLarge(b, "a", 7)
-	save(t, target, master)
-	for path, content := range filesOf(target, backupDir) {
-		isManifest := strings.HasSuffix(path, ".json")
-		for name, damage := range map[string]func(*faultfs.FS){
-			"changed": func(disk *faultfs.FS) { flipByte(t, disk, path, int64(len(content)-2)) },
-			"short":   func(disk *faultfs.FS) { _ = sysio.ReplaceWith(disk, path, 0o600, []byte(content[:len(content)/2])) },
-			"missing": func(disk *faultfs.FS) { _ = disk.Remove(path) },
-		} {
-			disk := target.Kill()
-			disk.SetClock(func() time.Time { return time.Now().Add(time.Hour) })
-			damage(disk)
-			want := "the backup is damaged: " + path
-			if isManifest && name == "missing" {
-				want = "no complete backup"
-			}
-			expectError(t, tryRestore(t, disk, b), want)
-			if left := filesOf(disk, "/data"); len(left) > 0 {
-				t.Errorf("%s is %s, and the restore has left %q", path, name, slices.Collect(maps.Keys(left)))
-			}
-
-			// The next run replaces the file.
-			if _, _, err := trySave(t, disk, master); isManifest && name != "missing" {
-				expectError(t, err, "delete that file")
-			} else if err := errors.Join(err, tryRestore(t, disk, b)); err != nil {
-				t.Errorf("%s was %s: %v", path, name, err)
-			}
-		}
 	}
 }
 

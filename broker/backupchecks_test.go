@@ -2,7 +2,6 @@ package broker_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"path/filepath"
 	"strings"
@@ -11,6 +10,7 @@ import (
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/backup"
 	"peregrine/store/snapshot"
 	"peregrine/wire"
@@ -93,13 +93,15 @@ func TestRestoreNeedsRoomTimeAndAMatchingBackup(t *testing.T) {
 	t.Parallel()
 	b, target := Start(t, With(smallLog...)), faultfs.New()
 	sendLarge(b, "a", 7)
-	manifest := *save(t, target, sourceOf(t, "master", b)).Manifest
+	save(t, target, sourceOf(t, "master", b))
 	expectRefused := func(ctx context.Context, disk *faultfs.FS, isOfCluster bool, text string) {
 		t.Helper()
 		c := *b.Config
 		c.BrokerName = "other"
 		c.EnableControllerMode = isOfCluster
-		_, err := backup.Restore(ctx, disk, &c, backupDir+"/test", func(int64, int64) {})
+		o := restoreOptions(disk, b)
+		o.Config = &c
+		_, err := backup.Restore(ctx, o)
 		if expectError(t, err, text); len(filesOf(disk, "/data")) > 0 {
 			t.Errorf("the store has files, although %v", err)
 		}
@@ -114,10 +116,16 @@ func TestRestoreNeedsRoomTimeAndAMatchingBackup(t *testing.T) {
 	full.SetCapacity(1<<20, 1<<20)
 	expectRefused(t.Context(), full, false, "use a larger disk")
 
-	manifest.Log = manifest.Log[:len(manifest.Log)-1]
-	text, err := json.Marshal(manifest)
-	if err := errors.Join(err, sysio.ReplaceWith(target, backupDir+"/test/backup.json", 0o600, text)); err != nil {
-		t.Fatal(err)
+	// The snapshot of another run takes the place of the first snapshot.
+	first := filesOf(target, backupDir)
+	sendLarge(b, "b", 1)
+	second := save(t, target, sourceOf(t, "master", b))
+	later := filesOf(target, backupDir)[backupDir+"/test/"+second.Snapshot]
+	for path, content := range first {
+		if strings.Contains(path, "snapshot-") {
+			content = later
+		}
+		testutil.Must(t, sysio.ReplaceWith(target, path, 0o600, []byte(content)))
 	}
 	expectRefused(t.Context(), target, false, "the log is not the one that the snapshot needs")
 }

@@ -1,15 +1,19 @@
 package cli
 
 import (
+	"archive/zip"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/sysio"
 	"peregrine/internal/testutil"
+	"peregrine/store/backup"
 )
 
 // expectCommand runs a command, and fails unless its output has each text.
@@ -67,6 +71,59 @@ func TestBackupAndRestore(t *testing.T) {
 	// A broker name that has been saved before, and is now down, does not keep out the others.
 	s.check(os.CopyFS(filepath.Join(dir, "broker-b"), os.DirFS(filepath.Join(dir, "broker-a"))))
 	expectCommand(t, "backup "+dir+at, exit.Failed, "broker-a  "+s.addr, "broker-b is down and was not saved")
+}
+
+func TestGenerationsAreListedVerifiedAndRestored(t *testing.T) {
+	t.Parallel()
+	s, dir := startServer(t, "fileReservedTime=720"), t.TempDir()
+	at := " -n " + s.nameServer
+	expectCommand(t, "produce orders saved"+at, exit.OK, "")
+	expectCommand(t, "backup "+dir+at, exit.OK, "broker-a")
+	time.Sleep(time.Second)
+	moment := time.Now().Format(time.RFC3339Nano)
+	time.Sleep(10 * time.Millisecond)
+	expectCommand(t, "topic delete orders --yes"+at, exit.OK, "")
+	expectCommand(t, "backup --keep 0 "+dir+at, exit.OK, "broker-a")
+	expectCommand(t, "backup --keep week "+dir+at, exit.Usage, "such as 7d")
+	expectCommand(t, "backup list"+at, exit.Usage, "DIRECTORY")
+	expectCommand(t, "backup list "+dir, exit.OK, "SINCE", "broker-a")
+	expectCommand(t, "backup list "+t.TempDir(), exit.Failed, "has no complete backup")
+	expectCommand(t, "backup verify "+filepath.Join(dir, "broker-a"), exit.OK, "broker-a")
+
+	store := filepath.Join(t.TempDir(), "store")
+	restore := "restore --from " + dir + " --store " + store + testSizes
+	expectCommand(t, restore+" --topic x", exit.Usage, "peregrine restore --help")
+	expectCommand(t, restore+" --until 2020-01-01", exit.Store, "does not cover 2020-01-01 00:00:00; it covers 20")
+	expectCommand(t, restore+" --until "+moment, exit.Store, "fileReservedTime=720 instead of 72")
+	expectCommand(t, restore+" --accept-weaker-settings --until "+moment, exit.OK, "restored")
+	expectCommand(t, "consume orders --from beginning --count 1 -n "+startServerIn(t, store).nameServer, exit.OK, "saved")
+
+	pieces, _ := filepath.Glob(filepath.Join(dir, "broker-a", "log-*"))
+	s.check(os.Truncate(pieces[0], 1))
+	expectCommand(t, "backup verify "+dir, exit.Failed, pieces[0], "problems in 2 generations")
+}
+
+// Release 0.7.0 has written the backup in two runs, with the messages "first" and "second".
+func TestBackupOfTheFirstFormatIsRestoredAndContinued(t *testing.T) {
+	t.Parallel()
+	archive, err := zip.OpenReader("testdata/backup-0.7.0.zip")
+	testutil.Must(t, err)
+	defer archive.Close()
+	dir, store := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "store")
+	testutil.Must(t, os.CopyFS(dir, archive))
+	expectCommand(t, "backup verify "+dir, exit.OK, "broker-a")
+	expectCommand(t, "restore --from "+dir+" --store "+store+testSizes, exit.OK, "as of 2027-01-")
+	at := " -n " + startServerIn(t, store).nameServer
+	expectCommand(t, "produce orders third"+at, exit.OK, "")
+	expectCommand(t, "backup "+dir+at, exit.OK, "broker-a")
+	generations, err := backup.List(sysio.OS{}, filepath.Join(dir, "broker-a"))
+	testutil.Must(t, err)
+	testutil.Equal(t, "whether a second generation continues the first", len(generations) == 2 && generations[1].Continues, true)
+
+	store = filepath.Join(t.TempDir(), "store")
+	expectCommand(t, "restore --from "+dir+" --store "+store+testSizes, exit.OK, "restored")
+	at = " -n " + startServerIn(t, store).nameServer
+	expectCommand(t, "consume orders --from beginning --count 3"+at, exit.OK, "first", "second", "third")
 }
 
 func TestBackupSaysThatItLacksTheTier(t *testing.T) {

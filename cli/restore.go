@@ -8,11 +8,13 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
+	"peregrine/admin"
+	"peregrine/broker/tables/topics"
 	"peregrine/cli/cmdline"
 	"peregrine/internal/config"
 	"peregrine/internal/exit"
@@ -34,20 +36,22 @@ func restoreCommand() *cobra.Command {
 		DisableFlagParsing: true, // as for serve
 		RunE:               restore,
 	}
-	cmdline.RestoreFlags().VisitAll(func(f *pflag.Flag) {
-		if f.Name == "config" || f.Name == "store" || f.Name == "from" {
-			cmd.Flags().AddFlag(f)
-		}
-	})
+	cmd.Flags().AddFlag(cmdline.Flags().Lookup("config"))
+	cmd.Flags().AddFlag(cmdline.Flags().Lookup("store"))
+	cmd.Flags().AddFlagSet(new(cmdline.Restore).Flags())
 	return cmd
 }
 
 func restore(cmd *cobra.Command, args []string) error {
-	cfg, from, err := cmdline.LoadRestore(args, config.Getenv, os.ReadFile)
+	cfg, flags, err := cmdline.LoadRestore(args, config.Getenv, os.ReadFile)
 	if errors.Is(err, cmdline.ErrHelp) {
 		return cmd.Help()
 	}
-	if err == nil && cfg.Tier == "" && from == "" {
+	var until int64
+	if err == nil {
+		err = admin.ParseTime(flags.Until, &until)
+	}
+	if err == nil && cfg.Tier == "" && flags.From == "" {
 		err = errors.New("restore: peregrine.tier is not set; pass --from with the directory of a backup, or -c broker.conf, " +
 			"or peregrine.tier=s3://BUCKET/PREFIX")
 	}
@@ -59,8 +63,17 @@ func restore(cmd *cobra.Command, args []string) error {
 	defer stop()
 	bar := output.NewProgress(cmd.ErrOrStderr(), "restoring the log")
 	var summary string
-	if from != "" {
-		summary, err = restoreBackup(ctx, cfg, from, bar)
+	if flags.From != "" {
+		o := backup.RestoreOptions{FS: sysio.OS{WritesSteadily: true}, Config: cfg, From: flags.From, Progress: bar.Show,
+			SkipsDamaged: flags.SkipsDamaged, AcceptsWeaker: flags.AcceptsWeaker, DeletionsIn: topics.DeletionsIn}
+		if flags.Until != "" {
+			o.Until = time.UnixMilli(until)
+		}
+		o.Warn = func(err error) {
+			bar.End()
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning:", output.Printable(err.Error()))
+		}
+		summary, err = restoreBackup(ctx, o)
 	} else {
 		summary, err = restoreTier(ctx, cfg, bar)
 	}
@@ -73,13 +86,13 @@ func restore(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-func restoreBackup(ctx context.Context, cfg *config.Config, from string, bar *output.Progress) (summary string, _ error) {
-	m, err := backup.Restore(ctx, sysio.OS{WritesSteadily: true}, cfg, from, bar.Show)
+func restoreBackup(ctx context.Context, o backup.RestoreOptions) (summary string, _ error) {
+	m, err := backup.Restore(ctx, o)
 	if err != nil {
 		return "", err
 	}
-	summary = fmt.Sprintf("restored %s: broker %s as of %s, with %s of log", cfg.StorePathRootDir, output.Printable(m.Broker),
-		output.Time(m.Time.UnixMilli()), humanize.IBytes(uint64(m.LogBytes())))
+	summary = fmt.Sprintf("restored %s: broker %s as of %s, with %s of log", o.Config.StorePathRootDir, output.Printable(m.Broker),
+		output.Time(m.Moment.UnixMilli()), humanize.IBytes(uint64(m.LogBytes)))
 	if m.HasTier {
 		summary += "; the messages that were only in the tier are not in the backup, see docs/reference/backups.md"
 	}

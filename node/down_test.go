@@ -43,6 +43,8 @@ func (s *testServer) fillTopicAndGroup() {
 // exemptCommands need not name a broker that is down. An entry also covers the subcommands.
 var exemptCommands = map[string]string{
 	"context":                  "it uses only a local file",
+	"backup list":              "it reads only a directory",
+	"backup verify":            "it reads only a directory",
 	"cluster drain":            "it is for one node",
 	"cluster grow":             "it is for one broker name",
 	"cluster migrate":          "it is for one broker name",
@@ -97,7 +99,7 @@ func commandPaths(parent *cobra.Command) (paths []string) {
 		if exemptCommands[path] != "" {
 			continue
 		}
-		if !cmd.HasSubCommands() || path == "cluster" {
+		if !cmd.HasSubCommands() || path == "cluster" || path == "backup" {
 			paths = append(paths, path)
 		}
 		paths = append(paths, commandPaths(cmd)...)

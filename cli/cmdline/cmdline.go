@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -63,7 +64,7 @@ func proxyArguments(args []string) []string {
 
 // Load is config.Arguments.Load for the arguments after "serve".
 func Load(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error) {
-	parsed, err := parse(Flags(), args)
+	parsed, err := parse(Flags(), args, "serve")
 	if err != nil {
 		return nil, config.Report{}, err
 	}
@@ -72,43 +73,61 @@ func Load(args []string, env func(string) string, readFile func(string) ([]byte,
 
 // LoadProxy is config.Arguments.LoadProxy for the arguments after "proxy".
 func LoadProxy(args []string, env func(string) string, readFile func(string) ([]byte, error)) (*config.Config, config.Report, error) {
-	parsed, err := parse(Flags(), args)
+	parsed, err := parse(Flags(), args, "serve")
 	if err != nil {
 		return nil, config.Report{}, err
 	}
 	return parsed.LoadProxy(env, readFile)
 }
 
-// RestoreFlags returns the flags of LoadRestore.
-func RestoreFlags() *pflag.FlagSet {
-	flags := Flags()
-	flags.String("from", "", "restore the backup that \"peregrine backup\" has written to this `DIRECTORY`")
+// Restore has the flags that only "restore" has.
+type Restore struct {
+	From, Until                 string
+	SkipsDamaged, AcceptsWeaker bool
+}
+
+// Flags returns the flags that set r.
+func (r *Restore) Flags() *pflag.FlagSet {
+	flags := pflag.NewFlagSet("restore", pflag.ContinueOnError)
+	flags.StringVar(&r.From, "from", "", "restore the backup that \"peregrine backup\" has written to this `DIRECTORY`")
+	flags.StringVar(&r.Until, "until", "", "go back to this `TIME`, such as 2026-01-31T08:00:00, and not to the newest generation")
+	flags.BoolVar(&r.SkipsDamaged, "skip-damaged", false, "if files of the backup are damaged, restore the other messages")
+	flags.BoolVar(&r.AcceptsWeaker, "accept-weaker-settings", false, "restore although the settings protect data or access less")
 	return flags
 }
 
-// LoadRestore is Load for the arguments after "restore". It also returns the value of --from.
-func LoadRestore(args []string, env func(string) string, readFile func(string) ([]byte, error)) (_ *config.Config, from string, _ error) {
-	parsed, err := parse(RestoreFlags(), args)
+// LoadRestore is Load for the arguments after "restore".
+func LoadRestore(args []string, env func(string) string, readFile func(string) ([]byte, error)) (_ *config.Config, r Restore, _ error) {
+	flags, own := Flags(), r.Flags()
+	flags.AddFlagSet(own)
+	parsed, err := parse(flags, args, "restore")
 	if err != nil {
-		return nil, "", err
+		return nil, r, err
 	}
-	from, isGiven := parsed.Flags["from"]
-	if isGiven && from == "" {
-		// A script's variable may be unset, and a restore from the tier would take the tier over.
-		return nil, "", errors.New("--from is empty; pass the directory of a backup")
+	for _, name := range slices.Sorted(maps.Keys(parsed.Flags)) {
+		switch {
+		case own.Lookup(name) == nil:
+			continue
+		case parsed.Flags[name] == "":
+			// A script's variable may be unset, and a restore from the tier would take the tier
+			// over.
+			return nil, r, fmt.Errorf("--%s is empty; see peregrine restore --help", name)
+		case r.From == "" && name != "from":
+			return nil, r, fmt.Errorf("--%s needs --from with the directory of a backup", name)
+		}
+		delete(parsed.Flags, name)
 	}
-	delete(parsed.Flags, "from")
 	cfg, _, err := parsed.Load(env, readFile)
-	return cfg, from, err
+	return cfg, r, err
 }
 
-func parse(flags *pflag.FlagSet, args []string) (config.Arguments, error) {
+func parse(flags *pflag.FlagSet, args []string, command string) (config.Arguments, error) {
 	err := flags.Parse(proxyArguments(args))
 	if errors.Is(err, ErrHelp) {
 		return config.Arguments{}, ErrHelp
 	}
 	if err != nil {
-		return config.Arguments{}, fmt.Errorf("%w; see peregrine serve --help", err)
+		return config.Arguments{}, fmt.Errorf("%w; see peregrine %s --help", err, command)
 	}
 	parsed := config.Arguments{Flags: map[string]string{}, Settings: flags.Args()}
 	flags.Visit(func(f *pflag.Flag) { parsed.Flags[f.Name] = f.Value.String() })

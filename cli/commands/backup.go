@@ -34,7 +34,7 @@ func backupGCPercent(rate uint64) int {
 }
 
 func (a *app) backupCommand() *cobra.Command {
-	var rate string
+	var rate, keep string
 	cmd := a.command("backup DIRECTORY", "Copy the running brokers into a directory",
 		func(ctx context.Context, args []string) error {
 			bytes, err := humanize.ParseBytes(rate)
@@ -44,20 +44,27 @@ func (a *app) backupCommand() *cobra.Command {
 			if args[0] == "" {
 				return admin.Usagef("DIRECTORY is empty")
 			}
+			kept, err := admin.ParseDuration(keep)
+			if err != nil || kept < 0 {
+				return admin.Usagef("--keep must be a duration such as 7d or 12h")
+			}
 			defer debug.SetGCPercent(debug.SetGCPercent(backupGCPercent(bytes)))
-			return a.backup(ctx, args[0], int64(bytes))
+			return a.backup(ctx, backup.Options{FS: sysio.OS{}, Dir: args[0], Rate: int64(bytes), Keep: kept, Wait: a.timeout})
 		})
 	cmd.Long = "Copy the messages, offsets, topics, groups and users of every broker name into DIRECTORY, while the brokers run.\n" +
-		"A later run on the same directory copies only what is new, and replaces the backup only when it is complete and\n" +
-		"verified. \"peregrine restore --from DIRECTORY\" brings a broker back. See docs/operate/backup.md."
+		"A later run on the same directory copies only what is new, and adds a generation.\n" +
+		"\"peregrine restore --from DIRECTORY\" brings a broker back. See docs/operate/backup.md."
 	cmd.ValidArgsFunction = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
 	cmd.Flags().StringVar(&rate, "rate", backupRate, "copy at most this many `BYTES` per second, or unlimited")
+	cmd.Flags().StringVar(&keep, "keep", "7d", "keep the generations for going back this `DURATION`, and at least two")
+	cmd.AddCommand(a.generationsCommands()...)
 	return cmd
 }
 
 // backup goes on after a broker name has failed, so that one broker that is down does not leave all
 // backups out of date.
-func (a *app) backup(ctx context.Context, dir string, rate int64) error {
+func (a *app) backup(ctx context.Context, o backup.Options) error {
+	dir := o.Dir
 	view, err := a.ClusterView(ctx)
 	if err != nil {
 		return err
@@ -78,7 +85,7 @@ func (a *app) backup(ctx context.Context, dir string, rate int64) error {
 	var failed []string
 	a.out.Table("BROKER", "SOURCE", "TIME", "LOG", "COPIED")
 	for _, master := range admin.MastersOf(slices.Clone(replicas)) {
-		if err := a.backupBroker(ctx, dir, rate, master, replicas); err != nil {
+		if err := a.backupBroker(ctx, o, master, replicas); err != nil {
 			failed = append(failed, fmt.Sprintf("%s was not saved: %v", master.Name, err))
 		}
 	}
@@ -97,10 +104,16 @@ func (a *app) backup(ctx context.Context, dir string, rate int64) error {
 	return nil
 }
 
-func (a *app) backupBroker(ctx context.Context, dir string, rate int64, master admin.Server, replicas []admin.Server) error {
+func (a *app) backupBroker(ctx context.Context, o backup.Options, master admin.Server, replicas []admin.Server) error {
+	settings, err := a.Settings(ctx, master)
+	if err != nil {
+		return err
+	}
 	bar := output.NewProgress(a.stderr, "copying "+master.Name)
-	o := backup.Options{FS: sysio.OS{}, Dir: dir, Broker: master.Name, Master: backupSource{master, a.Client}, Rate: rate,
-		Wait: a.timeout, Progress: bar.Show}
+	o.Broker = master.Name
+	o.Master = backupSource{master, a.Client}
+	o.Settings = backup.SettingsOf(settings)
+	o.Progress = bar.Show
 	o.Warn = func(err error) {
 		bar.End()
 		a.note("warning: %v", err)
@@ -118,7 +131,11 @@ func (a *app) backupBroker(ctx context.Context, dir string, rate int64, master a
 	} else if err != nil {
 		return err
 	}
-	source, time := result.Source.(backupSource).Addr, result.Time.UnixMilli()
+	for _, r := range append(o.Slaves, o.Master) {
+		// The backup is complete, even if a replica cannot be told.
+		_, _ = a.Call(ctx, r.(backupSource).Server, wire.RequestReadLog, wire.ReadLogRequestHeader{IsSaved: true}, nil)
+	}
+	source, time := result.Source.(backupSource).Addr, result.Moment().UnixMilli()
 	a.out.Row(map[string]any{"broker": master.Name, "source": source, "time": time, "logBytes": result.LogBytes(),
 		"copiedBytes": result.Copied, "hasTier": result.HasTier},
 		master.Name, source, output.Time(time), humanize.IBytes(uint64(result.LogBytes())), humanize.IBytes(uint64(result.Copied)))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"peregrine/store/backup"
 	"peregrine/wire"
@@ -21,18 +20,15 @@ func (s *simulation) restoreBackup(step) {
 	s.up()
 	disk := s.node.newDisk()
 	disk.SetCapacity(diskBytes, 0) // while it holds the backup too
+	warn := func(err error) { s.trace.printf("  %v", err) }
 	_, err := backup.Save(context.Background(), backup.Options{FS: disk, Dir: dir, Broker: brokerName, Master: backupSource{s},
-		Progress: func(int64, int64) {}, Warn: func(err error) { s.trace.printf("  %v", err) }})
-	// docs/reference/backups.md: "A run fails if the log has a corrupt range".
-	if err != nil && s.trace.sawCorruption() && strings.Contains(err.Error(), "is corrupt") {
-		s.trace.printf("  %v", err)
-		return
-	}
+		Progress: func(int64, int64) {}, Warn: warn})
 	if err != nil {
 		s.fail("failed backup", "%v", err)
 	}
 	s.down(killed)
-	if _, err := backup.Restore(context.Background(), disk, s.node.cfg, dir, func(int64, int64) {}); err != nil {
+	o := backup.RestoreOptions{FS: disk, Config: s.node.cfg, From: dir, Progress: func(int64, int64) {}, Warn: warn}
+	if _, err := backup.Restore(context.Background(), o); err != nil {
 		s.fail("failed restore", "%v", err)
 	}
 	s.node.disk = disk

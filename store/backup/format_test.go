@@ -2,12 +2,16 @@ package backup
 
 import (
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/internal/config"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 )
 
 // The tests with a running broker are in broker/backup_test.go.
@@ -25,11 +29,11 @@ const validManifest = `{"format":1,"segmentBytes":100,"snapshot":"s",
 	"log":[{"start":100,"end":150,"last":120},{"start":150,"end":200,"last":170}]}`
 
 func TestManifestMustDescribeAContiguousLog(t *testing.T) {
-	if m, err := withManifest(t, validManifest).readManifest(); err != nil || m.LogBytes() != 100 {
+	if m, err := withManifest(t, validManifest).readManifest(); err != nil || m.newest().newest().LogBytes() != 100 {
 		t.Fatalf("read %+v, %v", m, err)
 	}
 	for _, c := range [][3]string{
-		{`"format":1`, `"format":2`, "use a newer release"},
+		{`"format":1`, `"format":3`, "use a newer release"},
 		{`"format":1,`, ``, "damaged"},
 		{`"segmentBytes":100`, `"segmentBytes":0`, "damaged"},
 		{`"snapshot":"s"`, `"snapshot":"../s"`, "damaged"},
@@ -49,11 +53,55 @@ func TestManifestMustDescribeAContiguousLog(t *testing.T) {
 
 func FuzzManifest(f *testing.F) {
 	f.Add(validManifest)
+	f.Add(`{"format":2,"branches":[{"segmentBytes":100,"log":[{"start":0,"end":50}],"generations":[{"end":50,"snapshot":"s"}]}]}`)
 	f.Fuzz(func(t *testing.T, text string) {
 		d := withManifest(t, text)
 		c := &config.Config{StorePathRootDir: "/data"}
-		if _, err := Restore(t.Context(), d.fsys, c, d.path, func(int64, int64) {}); err == nil {
+		if _, err := Restore(t.Context(), RestoreOptions{FS: d.fsys, Config: c, From: d.path, Warn: func(error) {}}); err == nil {
 			t.Error("a backup without a snapshot was restored")
 		}
 	})
+}
+
+func TestGenerationStaysUntilItsSuccessorIsOld(t *testing.T) {
+	day := func(n int64) time.Time { return time.Unix(n*86400, 0) }
+	for _, c := range []struct{ days, want []int64 }{
+		{[]int64{1, 2, 3, 4, 9, 10}, []int64{2, 3, 4, 9, 10}},
+		{[]int64{1, 10, 10, 10}, []int64{1, 10, 10, 10}},
+		{[]int64{0, 1, 2}, []int64{1, 2}},
+		{[]int64{1}, []int64{1}},
+	} {
+		m := new(manifest)
+		for _, n := range c.days {
+			m.add(Generation{Time: day(n), First: 100 * n, End: 100*n + 50}, []piece{{Start: 100 * n, End: 100*n + 50}}, 100)
+		}
+		m.expire(day(3))
+		var got []int64
+		for _, g := range m.list(nil) {
+			got = append(got, g.Time.Unix()/86400)
+		}
+		testutil.Equal(t, fmt.Sprint("the generations left of ", c.days), got, c.want)
+	}
+}
+
+func TestWeakerSettings(t *testing.T) {
+	for _, c := range []struct {
+		key, value, than string
+		want             bool
+	}{
+		{"fileReservedTime", "48", "720", true},
+		{"fileReservedTime", "720", "48", false},
+		{"flushDiskType", "ASYNC_FLUSH", "SYNC_FLUSH", true},
+		{"flushDiskType", "ASYNC_FLUSH", "ASYNC_FLUSH", false},
+		{"cleanFileForciblyEnable", "true", "false", true},
+		{"cleanFileForciblyEnable", "auto", "false", false},
+		{"brokerRole", "SLAVE", "SYNC_MASTER", false},
+		{"tls.server.mode", "permissive", "enforcing", true},
+		{"tls.server.mode", "permissive", "disabled", false},
+	} {
+		testutil.Equal(t, fmt.Sprint(c), isWeaker(c.key, c.value, c.than), c.want)
+	}
+	for key := range protections {
+		testutil.Equal(t, key+" is a key", slices.ContainsFunc(config.Keys(), func(k config.Key) bool { return k.Name == key }), true)
+	}
 }

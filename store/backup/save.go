@@ -3,11 +3,11 @@ package backup
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -44,6 +44,10 @@ type Options struct {
 	Slaves []Replica
 	// Rate limits the bytes per second. 0 means no limit.
 	Rate int64
+	// Keep is the time for which each moment can be restored; see manifest.expire.
+	Keep time.Duration
+	// Settings come from SettingsOf.
+	Settings map[string]string
 	// Wait is how long a slave may take to reach the master.
 	Wait time.Duration
 	// Progress gets the bytes of the log that have been copied, and those that have to be.
@@ -54,7 +58,7 @@ type Options struct {
 
 // Result describes a run that has succeeded.
 type Result struct {
-	*Manifest
+	Generation
 	Source Replica
 	Copied int64 // bytes of the log
 }
@@ -63,8 +67,10 @@ type Result struct {
 type saver struct {
 	Options
 	dir      directory
-	previous *Manifest         // empty if there is none
-	pieces   map[int64][]piece // by Start: all that the directory has
+	previous *manifest           // without branches if there is none
+	listed   map[string][]*piece // the files of previous
+	damaged  map[string]error    // those of them that are not intact
+	pieces   map[int64][]piece   // by Start: all that the directory has
 
 	// master is the master's extent at the start of the run, and tail has its bytes from tailAt.
 	master Extent
@@ -81,7 +87,7 @@ func Save(ctx context.Context, o Options) (Result, error) {
 	if err := o.checkDir(); err != nil {
 		return Result{}, err
 	}
-	s := &saver{Options: o, dir: directory{o.FS, filepath.Join(o.Dir, o.Broker)}}
+	s := &saver{Options: o, damaged: map[string]error{}, dir: directory{o.FS, filepath.Join(o.Dir, o.Broker)}}
 	if err := s.askMaster(ctx); err != nil {
 		return Result{}, err
 	}
@@ -90,20 +96,54 @@ func Save(ctx context.Context, o Options) (Result, error) {
 		return Result{}, err
 	}
 	defer lock.Close()
-	if err := cmp.Or(s.readPrevious(), s.listPieces()); err != nil {
+	if err := s.readPrevious(); err != nil {
+		return Result{}, err
+	}
+	// Old generations go first, or a disk that they have filled would stop all further runs.
+	if s.previous.expire(time.Now().Add(-s.Keep)) {
+		if err := s.commit(); err != nil {
+			return Result{}, err
+		}
+	}
+	if err := s.listFiles(); err != nil {
 		return Result{}, err
 	}
 	if err := snapshot.CheckRoom(s.FS, s.total, s.dir.path); err != nil {
-		return Result{}, err
+		return Result{}, fmt.Errorf("%w, or a lower --keep", err)
 	}
-	result, err := s.saveFromAny(ctx)
+	result, log, err := s.saveFromAny(ctx)
 	if sysio.IsNoSpace(err) {
 		// Give the space back, since a full disk may harm other programs or the broker itself.
-		return Result{}, cmp.Or(s.prune(s.previous), fmt.Errorf("%w; the previous backup is kept, but a new one needs a larger disk", err))
+		return Result{}, cmp.Or(s.prune(s.listed),
+			fmt.Errorf("%w; the previous backup is kept, but a new one needs a larger disk, or a lower --keep", err))
 	} else if err != nil {
 		return Result{}, err
 	}
-	return result, s.commit(result.Manifest)
+	s.add(result.Generation, log)
+	return result, s.commit()
+}
+
+// add puts a generation into the manifest, and warns of all that a restore would lack.
+func (s *saver) add(g Generation, log []piece) {
+	m, before := s.previous, s.previous.newest()
+	if !m.add(g, log, s.master.SegmentBytes) && before != nil {
+		s.Warn(fmt.Errorf("the log of %s does not continue its backup of %s; the broker has lost or deleted messages since then, "+
+			"and the moments in between cannot be restored", s.Broker, formatTime(before.newest().Moment())))
+	}
+	m.expire(time.Now().Add(-s.Keep))
+	for _, p := range log {
+		for _, c := range p.Corrupt {
+			s.Warn(fmt.Errorf("%s: %v; the backup has all other messages, see docs/runbooks/corrupt-records.md", s.Broker, c))
+		}
+	}
+	m.Damaged = nil
+	files := m.files()
+	for _, name := range slices.Sorted(maps.Keys(s.damaged)) {
+		if _, isNeeded := files[name]; isNeeded {
+			m.Damaged = append(m.Damaged, name)
+			s.Warn(fmt.Errorf(`%w; only older generations need it, which "peregrine backup list" shows`, s.damaged[name]))
+		}
+	}
 }
 
 // checkDir refuses a place where a restore would not find the backup.
@@ -116,7 +156,7 @@ func (o Options) checkDir() error {
 		return fmt.Errorf("%s does not exist; create or mount it", parent)
 	}
 	// Restore accepts such a directory too, and would take its old backup instead of the new one.
-	if _, err := o.FS.Stat(filepath.Join(o.Dir, manifestName)); err == nil {
+	if IsOfOneBroker(o.FS, o.Dir) {
 		return fmt.Errorf("%s is the part of a backup for one broker name; pass %s", o.Dir, parent)
 	}
 	return nil
@@ -154,89 +194,89 @@ func (s *saver) lock() (io.Closer, error) {
 
 func (s *saver) readPrevious() error {
 	m, err := s.dir.readManifest()
-	s.previous = cmp.Or(m, &Manifest{})
+	s.previous = cmp.Or(m, &manifest{Format: formatVersion, Broker: s.Broker, Lineage: lineageOf(s.master.History)})
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil
 	case errors.Is(err, errDamaged):
-		return fmt.Errorf("%w; choose another directory, or delete that file to use this one", err)
+		return fmt.Errorf("%w; choose another directory, or delete that file and its copy to begin afresh", err)
 	case err == nil && m.Lineage != lineageOf(s.master.History):
 		// A broker that has lost its disk comes back with the same name and an empty store. The
 		// next scheduled run must not replace the backup that is needed just then.
 		return fmt.Errorf("%s has the backup of another store with the broker name %s, taken at %s; "+
-			"restore it, or choose another directory", s.dir.path, m.Broker, m.Time.Local().Format(time.DateTime))
+			"restore it, or choose another directory", s.dir.path, m.Broker, formatTime(m.newest().newest().Moment()))
 	}
 	return err
 }
 
-// listPieces finds the pieces of the previous backup and of interrupted runs, and estimates how
-// much is left to copy.
-func (s *saver) listPieces() error {
-	verified := map[string]piece{}
-	for _, p := range s.previous.Log {
-		verified[p.name()] = p
+// listFiles finds the pieces of the previous backup and of interrupted runs, and estimates how much
+// is left to copy.
+func (s *saver) listFiles() error {
+	entries, err := s.FS.ReadDir(s.dir.path)
+	if err != nil {
+		return err
 	}
+	present := map[string]sysio.Info{}
+	for _, e := range entries {
+		present[e.Name] = e
+	}
+	if err := s.verifyOld(present); err != nil {
+		return err
+	}
+	s.listed = s.previous.files()
 	s.pieces = map[int64][]piece{}
 	s.total = s.master.End - s.master.First
-	entries, err := s.FS.ReadDir(s.dir.path)
 	for _, e := range entries {
+		// A piece that the manifest lacks has no time, and is verified before it is kept.
 		var p piece
-		if _, err := fmt.Sscanf(e.Name, pieceFormat, &p.Start, &p.End, &p.CRC); err != nil || e.Name != p.name() {
+		if known := s.listed[e.Name]; len(known) > 0 {
+			p = *known[0]
+		} else if _, err := fmt.Sscanf(e.Name, pieceFormat, &p.Start, &p.End, &p.CRC); err != nil || e.Name != p.name() {
 			continue
 		}
-		// Reading all pieces again would take hours. A piece is trusted while its file is
-		// untouched, and is otherwise verified before it is kept.
-		if v := verified[e.Name]; v.Modified == e.ModTime.UnixNano() && e.Size == p.End-p.Start {
-			p = v
+		if s.damaged[e.Name] != nil {
+			continue
 		}
 		s.pieces[p.Start] = append(s.pieces[p.Start], p)
 		if p.Start >= s.master.First {
 			s.total -= p.End - p.Start
 		}
 	}
-	return err
+	return nil
 }
 
-func (s *saver) saveFromAny(ctx context.Context) (result Result, err error) {
+func (s *saver) saveFromAny(ctx context.Context) (result Result, log []piece, err error) {
 	replicas := append(slices.Clone(s.Slaves), s.Master)
 	for i, r := range replicas {
+		isLast := i == len(replicas)-1
+		t := &transfer{saver: s, ctx: ctx, source: r, takesCorrupt: isLast, matching: map[int64]piece{}}
 		result.Source = r
-		result.Manifest, err = (&transfer{saver: s, ctx: ctx, source: r, matching: map[int64]piece{}}).run()
+		result.Generation, log, err = t.run()
 		result.Copied = s.copied
-		if _, isOfSource := errors.AsType[sourceError](err); !isOfSource || ctx.Err() != nil || i == len(replicas)-1 {
+		if _, isOfSource := errors.AsType[sourceError](err); !isOfSource || ctx.Err() != nil || isLast {
 			break
 		}
 		s.Warn(fmt.Errorf("%w; going on with %s", err, replicas[i+1]))
 	}
-	return result, err
+	return result, log, err
 }
 
-// commit makes m the backup.
-func (s *saver) commit(m *Manifest) error {
-	text, err := json.MarshalIndent(m, "", "\t")
-	if err != nil {
+// commit makes s.previous the backup.
+func (s *saver) commit() error {
+	if err := s.dir.writeManifest(s.previous); err != nil {
 		return err
 	}
-	// The names of the new files must be durable before the manifest that lists them.
-	if err := s.FS.SyncDir(s.dir.path); err != nil {
-		return err
-	}
-	if err := sysio.ReplaceWith(s.FS, s.dir.file(manifestName), fileMode, append(text, '\n')); err != nil {
-		return err
-	}
-	return s.prune(m)
+	return s.prune(s.previous.files())
 }
 
-// prune deletes the pieces and snapshots that m does not list, including their temporary files.
-func (s *saver) prune(m *Manifest) error {
-	listed := map[string]bool{m.Snapshot: true}
-	for _, p := range m.Log {
-		listed[p.name()] = true
-	}
+// prune deletes the pieces and snapshots that are not listed, including their temporary files.
+func (s *saver) prune(listed map[string][]*piece) error {
 	entries, err := s.FS.ReadDir(s.dir.path)
 	for _, e := range entries {
-		isOurs := strings.HasPrefix(e.Name, piecePrefix) || strings.HasPrefix(e.Name, snapshotPrefix)
-		if isOurs && !listed[e.Name] {
+		_, isListed := listed[e.Name]
+		isOurs := strings.HasPrefix(e.Name, piecePrefix) || strings.HasPrefix(e.Name, snapshotPrefix) ||
+			strings.HasPrefix(e.Name, partPrefix)
+		if isOurs && !isListed {
 			err = cmp.Or(err, s.FS.Remove(s.dir.file(e.Name)))
 		}
 	}

@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"encoding/binary"
@@ -16,7 +15,6 @@ import (
 	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/store/snapshot"
 )
 
 const (
@@ -42,49 +40,82 @@ var errExpired = errors.New("retention has deleted messages before they were cop
 // transfer is the part of a run that reads from one replica.
 type transfer struct {
 	*saver
-	ctx      context.Context
-	source   Replica
-	instance string          // of the source; see wire.ReadLogResponseHeader
-	matching map[int64]piece // by Start: the pieces that are known to be in the source's log
+	ctx    context.Context
+	source Replica
+	// takesCorrupt is set for the last replica. Before it, the next replica may have the records.
+	takesCorrupt bool
+	instance     string          // of the source; see wire.ReadLogResponseHeader
+	matching     map[int64]piece // by Start: the pieces that are known to be in the source's log
 }
 
 func (t *transfer) failure(format string, args ...any) error {
 	return sourceError{fmt.Errorf("%s %s", t.source, fmt.Sprintf(format, args...))}
 }
 
-func (t *transfer) run() (*Manifest, error) {
+func (t *transfer) run() (g Generation, log []piece, _ error) {
 	extent, err := t.awaitTail()
-	if err != nil {
-		return nil, err
+	if err == nil {
+		err = t.continueBranch(extent)
 	}
-	for start := t.segmentOf(extent.End); start >= extent.First; start -= extent.SegmentBytes {
-		_, err := t.copyLog(start, min(start+extent.SegmentBytes, extent.End))
-		if errors.Is(err, errExpired) {
-			break
-		} else if err != nil {
-			return nil, err
-		}
+	for start := t.segmentOf(extent.End); err == nil && start >= extent.First; start -= extent.SegmentBytes {
+		_, err = t.copyLog(start, min(start+extent.SegmentBytes, extent.End))
+	}
+	if err != nil && !errors.Is(err, errExpired) {
+		return g, nil, err
 	}
 
-	m := &Manifest{Format: formatVersion, Broker: t.Broker, Lineage: lineageOf(extent.History), Time: time.Now().UTC(),
-		HasTier: extent.HasTier, SegmentBytes: extent.SegmentBytes}
-	m.Snapshot = fmt.Sprint(snapshotPrefix, m.Time.UnixNano())
+	g = Generation{Time: time.Now().UTC(), HasTier: extent.HasTier, Settings: t.Settings}
+	g.Snapshot = fmt.Sprint(snapshotPrefix, g.Time.UnixNano())
 	// The start of the log is read before the snapshot. A message that retention deletes after this
 	// may still be pending in the snapshot.
 	extent, _, err = t.readLog(t.ctx, 0, 0)
 	if err != nil {
-		return nil, err
+		return g, nil, err
 	}
-	end, err := t.copySnapshot(m.Snapshot)
-	if err != nil {
-		return nil, err
+	g.First = extent.First
+	if err := t.copySnapshot(&g); err != nil {
+		return g, nil, err
 	}
 	// This fails if the source has reopened its store, so that the snapshot may be of another log.
 	if _, _, err := t.readLog(t.ctx, 0, 0); err != nil {
-		return nil, err
+		return g, nil, err
 	}
-	m.Log, err = t.copyLog(extent.First, end)
-	return m, err
+	log, err = t.copyLog(g.First, g.End)
+	if len(log) > 0 {
+		g.Newest = log[len(log)-1].Newest
+	}
+	return g, log, err
+}
+
+// continueBranch compares the last piece of the newest branch with the source. If the source has
+// it, the source has all earlier pieces too, and can replace those that are damaged.
+func (t *transfer) continueBranch(extent Extent) error {
+	b := t.previous.newest()
+	if b == nil || b.SegmentBytes != extent.SegmentBytes || b.newest().End > extent.End {
+		return nil
+	}
+	pieces := b.between(extent.First, extent.End)
+	for i := len(pieces) - 1; i >= 0; i-- {
+		p, isLast := pieces[i], i == len(pieces)-1
+		problem := t.damaged[p.name()]
+		if problem != nil {
+			again, err := t.download(p.Start, p.End)
+			if err != nil || (isLast && again.CRC != p.CRC) {
+				return err
+			}
+			t.Warn(fmt.Errorf("%w; it has been copied again", problem))
+			if again.CRC == p.CRC {
+				delete(t.damaged, p.name())
+			}
+			pieces[i] = again
+		} else if isLast {
+			if isSame, err := t.sourceHas(p); !isSame || err != nil {
+				return err
+			}
+		}
+		t.matching[p.Start] = pieces[i]
+	}
+	return nil
 }
 
 // readLog is Replica.ReadLog, but fails if the log may not be the same as in earlier responses.
@@ -147,6 +178,10 @@ func (t *transfer) copyLog(start, end int64) (pieces []piece, _ error) {
 		if err != nil {
 			return nil, err
 		}
+		if !found {
+			t.pieces[start] = append(t.pieces[start], p)
+			delete(t.damaged, p.name())
+		}
 		t.matching[start] = p
 		pieces = append(pieces, p)
 		start = p.End
@@ -160,7 +195,7 @@ func (t *transfer) findPiece(start, end int64) (_ piece, found bool, _ error) {
 		return p, true, nil
 	}
 	for _, p := range t.pieces[start] {
-		if p.End > end || (p.Modified == 0 && !t.isIntact(&p)) {
+		if p.End > end || (p.Modified == 0 && !t.isIntact(&p)) || (len(p.Corrupt) > 0 && !t.takesCorrupt) {
 			continue
 		}
 		if ok, err := t.sourceHas(p); ok || err != nil {
@@ -192,14 +227,10 @@ func (t *transfer) sourceHas(p piece) (bool, error) {
 	return true, nil
 }
 
-// isIntact verifies a piece that an earlier run has written.
+// isIntact verifies a piece that an interrupted run has written.
 func (t *transfer) isIntact(p *piece) bool {
-	if err := t.dir.copyPiece(io.Discard, *p); err != nil {
-		t.Warn(fmt.Errorf("%w; copying it again", err))
-		return false
-	}
-	problem, err := t.dir.verifyRecords(p)
-	return problem == "" && err == nil
+	// A piece with corrupt records may be from a log that has since been cut in the middle of it.
+	return t.dir.copyPiece(io.Discard, *p) == nil && t.dir.verifyRecords(p) == nil && len(p.Corrupt) == 0
 }
 
 // download copies a new piece, and verifies what it has written.
@@ -214,13 +245,10 @@ func (t *transfer) download(start, end int64) (piece, error) {
 	if err != nil {
 		return p, err
 	}
-	problem, err := t.dir.verifyRecords(&p)
-	if problem != "" {
-		_ = t.FS.Remove(t.dir.file(p.name()))
-		return p, t.failure("cannot be backed up, because %s; see docs/runbooks/corrupt-records.md", problem)
+	if err := t.dir.verifyRecords(&p); err != nil || len(p.Corrupt) == 0 || t.takesCorrupt {
+		return p, err
 	}
-	t.pieces[start] = append(t.pieces[start], p)
-	return p, err
+	return p, t.failure("has a corrupt log: %v; see docs/runbooks/corrupt-records.md", p.Corrupt[0])
 }
 
 // receive writes the bytes of p to file and sets their CRC. Several requests are under way while it
@@ -274,44 +302,4 @@ func (t *transfer) receive(file sysio.File, p *piece) error {
 		return nil
 	})
 	return group.Wait()
-}
-
-// copySnapshot writes a snapshot to a file, verifies that file, and returns the end of the log that
-// the snapshot needs.
-func (t *transfer) copySnapshot(name string) (end int64, err error) {
-	err = sysio.Replace(t.FS, t.dir.file(name), fileMode, func(file sysio.File) error {
-		w := io.NewOffsetWriter(file, 0)
-		for sequence := int64(0); ; sequence++ {
-			data, isLast, err := t.source.ReadSnapshot(t.ctx, sequence)
-			if err != nil {
-				return sourceError{err}
-			}
-			if _, err := w.Write(data); err != nil || isLast {
-				return err
-			}
-			if len(data) == 0 {
-				loop.Sleep(t.ctx, pollInterval)
-			}
-			t.pace(t.ctx, len(data))
-		}
-	})
-	if err != nil {
-		return 0, err
-	}
-	m, err := t.dir.verifySnapshot(name)
-	if err != nil {
-		return 0, err
-	}
-	return int64(m.End), nil
-}
-
-func (d directory) verifySnapshot(name string) (m *snapshot.Manifest, _ error) {
-	err := d.read(name, func(r io.Reader) (err error) {
-		m, err = snapshot.Verify(bufio.NewReader(r), snapshot.ForBackup)
-		return err
-	})
-	if errors.Is(err, snapshot.ErrCorrupt) {
-		return nil, damaged(d.file(name), err)
-	}
-	return m, err
 }

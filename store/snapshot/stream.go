@@ -340,8 +340,5 @@ func (m *Manifest) encode(w io.Writer) error {
 	for _, e := range m.Files {
 		_ = s.frame(kindFile, []byte(e.Path), 0, e.Size)
 	}
-	for topic, at := range m.Tombstones {
-		_ = s.Tombstone(topic, at)
-	}
-	return s.End(m.Confirmed, m.End)
+	return s.endAs(m)
 }

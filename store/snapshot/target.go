@@ -123,7 +123,7 @@ func (t Target) Clear() (err error) {
 	}
 	for _, name := range []string{
 		datadir.SizesName, datadir.TombstonesName, datadir.TombstonesBackupName, datadir.RestoredName, datadir.AbortName,
-		dataformat.FileName,
+		datadir.StateName, dataformat.FileName,
 	} {
 		err = cmp.Or(err, d.remove(name))
 	}

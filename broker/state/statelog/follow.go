@@ -187,7 +187,7 @@ func (r *Record) entries() ([]Entry, error) {
 	if r.Invalid != nil {
 		return nil, r.Invalid
 	}
-	return decode(r.Body)
+	return Decode(r.Body)
 }
 
 // Value returns the value of a table's first entry in a record of Topic, or nil. It aliases r.

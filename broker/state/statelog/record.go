@@ -87,8 +87,8 @@ func encode(entries []Entry, limit int) (body []byte, n int) {
 	return body, n
 }
 
-// decode returns the entries of a body. Their values alias it.
-func decode(body []byte) (entries []Entry, err error) {
+// Decode returns the entries of a body. Their values alias it.
+func Decode(body []byte) (entries []Entry, err error) {
 	if len(body) == 0 || body[0] != recordVersion {
 		return nil, fmt.Errorf("%w: unknown version", ErrInvalid)
 	}

@@ -127,6 +127,19 @@ func Deleted(name string, tombstone message.PhyOffset) statelog.Entry {
 	return statelog.Entry{Table: statelog.Topics, Key: name, Value: strconv.AppendInt([]byte(deletedPrefix), int64(tombstone), 10)}
 }
 
+// DeletionsIn returns the tombstones of the deletions that the body of a state record finishes.
+func DeletionsIn(body []byte) map[string]message.PhyOffset {
+	tombstones := map[string]message.PhyOffset{}
+	entries, _ := statelog.Decode(body) // the replay reports an invalid record
+	for _, e := range entries {
+		text, isDeleted := strings.CutPrefix(string(e.Value), deletedPrefix)
+		if at, err := strconv.ParseInt(text, 10, 64); e.Table == statelog.Topics && isDeleted && err == nil {
+			tombstones[e.Key] = message.PhyOffset(at)
+		}
+	}
+	return tombstones
+}
+
 // apply implements statelog.Table.
 func (t *Table) apply(entries []statelog.Entry, end message.PhyOffset) error {
 	t.change.Lock()
