@@ -110,6 +110,18 @@ var owedCases = map[string]func(b *Broker) (consume func()){
 			commitOffset(b.Admin, "g", "T", 1)
 		}
 	},
+	"one of two members with different filters": func(b *Broker) func() {
+		b.Admin.MustSend(SendHeader("T", 0, "TAGS\x01old\x02"), []byte("owed"))
+		for version, tag := range []string{"old", "new"} {
+			b.Connect().Request(wire.RequestHeartBeat, fmt.Appendf(nil, `{"clientID":%q,"consumerDataSet":[{"groupName":"g",`+
+				`"subscriptionDataSet":[{"topic":"T","subString":%[1]q,"tagsSet":[%[1]q],"subVersion":%d}]}]}`, tag, version+1))
+		}
+		commitOffset(b.Admin, "g", "T", 0)
+		return func() {
+			b.Admin.ExpectAll("T", "owed")
+			commitOffset(b.Admin, "g", "T", 1)
+		}
+	},
 	"invisible message": func(b *Broker) func() {
 		b.Admin.Put("T", "k=owed")
 		popped := b.Admin.ExpectPop(PopHeader("g", "T", 1000), "owed")
@@ -477,6 +489,18 @@ func TestExpiredMessagesGoOnlyWhenTheirSpaceIsNeeded(t *testing.T) {
 			testutil.Equal(t, "start of the log", b.Store.MinPhy(), message.PhyOffset(b.Store.SegmentBytes()))
 		})
 	}
+}
+
+// The message has expired and its space is needed, but sends are still accepted.
+func TestFailedMoveGivesNothingUpWhileThereIsRoom(t *testing.T) {
+	t.Parallel()
+	disk := faultfs.New()
+	b := startSmall(t, disk, With("fileReservedTime=48"))
+	lagBehind(b)
+	disk.Inject(faultfs.Fault{Op: faultfs.OpSync, Path: movedDir + "/*"})
+	fillDisk(disk, 87)
+	b.Restart(SkewedMachine{FS: disk, Ahead: 4 * day})
+	expectLogKept(b)
 }
 
 func TestCleanFileForciblyEnableKeepsItsMeaning(t *testing.T) {
