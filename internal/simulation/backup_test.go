@@ -4,30 +4,55 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
+	"time"
 
+	"peregrine/broker/tables/topics"
 	"peregrine/store/backup"
 	"peregrine/wire"
 )
 
-// restoreBackup takes a backup of a lone broker, loses its disk, and restores the backup to a new
-// disk of the same size. For the model that is a kill, since no client works in between.
-func (s *simulation) restoreBackup(step) {
-	const dir = "/backup"
+const backupDir = "/backup"
+
+// saveBackup adds a generation to the backup of a lone broker, and reports whether it could.
+func (s *simulation) saveBackup() bool {
 	if s.cluster != nil || s.tierUsed { // a restored broker needs a copy of its tier
-		return
+		return false
 	}
 	s.node.countdown.Store(0)
 	s.up()
-	disk := s.node.newDisk()
-	disk.SetCapacity(diskBytes, 0) // while it holds the backup too
-	warn := func(err error) { s.trace.printf("  %v", err) }
-	_, err := backup.Save(context.Background(), backup.Options{FS: disk, Dir: dir, Broker: brokerName, Master: backupSource{s},
-		Progress: func(int64, int64) {}, Warn: warn})
+	if s.backupDisk == nil {
+		s.backupDisk = s.node.newDisk()
+		s.backupDisk.SetCapacity(diskBytes, 0) // while it holds the backup too
+	}
+	_, err := backup.Save(context.Background(), backup.Options{FS: s.backupDisk, Dir: backupDir, Broker: brokerName, Keep: time.Hour,
+		Master: backupSource{s}, Progress: func(int64, int64) {}, Warn: s.traceError})
 	if err != nil {
 		s.fail("failed backup", "%v", err)
 	}
+	return true
+}
+
+func (s *simulation) traceError(err error) { s.trace.printf("  %v", err) }
+
+// restoreBackup takes a backup of a lone broker, loses its disk, and restores the backup to a new
+// disk of the same size. For the model that is a kill, since no client works in between.
+//
+// After the step save, the restore must use the earlier snapshot and replay the log since then, as
+// it does for a moment between two runs.
+func (s *simulation) restoreBackup(step) {
+	if !s.saveBackup() {
+		return
+	}
+	disk, dir := s.backupDisk, backupDir
+	s.backupDisk = nil
 	s.down(killed)
-	o := backup.RestoreOptions{FS: disk, Config: s.node.cfg, From: dir, Progress: func(int64, int64) {}, Warn: warn}
+	generations, _ := backup.List(disk, filepath.Join(dir, brokerName))
+	for i := len(generations) - 1; i > 0 && generations[i].Continues; i-- {
+		_ = disk.Remove(filepath.Join(dir, brokerName, generations[i].Snapshot))
+	}
+	o := backup.RestoreOptions{FS: disk, Config: s.node.cfg, From: dir, DeletionsIn: topics.DeletionsIn, Progress: func(int64, int64) {},
+		Warn: s.traceError}
 	if _, err := backup.Restore(context.Background(), o); err != nil {
 		s.fail("failed restore", "%v", err)
 	}

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/sysio/memnet"
 	"peregrine/store"
 	"peregrine/store/tiered/tiertest"
@@ -23,6 +24,8 @@ import (
 
 // simulation runs one script, on one goroutine within a bubble.
 type simulation struct {
+	backupDisk *faultfs.FS // has the generations of the step save, or is nil
+
 	model
 	node    *node    // in a cluster, the one that the client has last connected to
 	cluster *cluster // nil for a lone broker
@@ -126,6 +129,7 @@ var steps = map[string]func(*simulation, step){
 	"stop": (*simulation).endProcess, "kill": (*simulation).endProcess, "powercut": (*simulation).endProcess,
 	"arm": (*simulation).arm, "switch": (*simulation).switchFeature, "lose": (*simulation).lose,
 	"verify": (*simulation).verify, "repair": (*simulation).repair, "restore": (*simulation).restore, "backup": (*simulation).restoreBackup,
+	"save":    func(s *simulation, _ step) { s.saveBackup() },
 	"mistake": (*simulation).mistake, "corrupt": (*simulation).corrupt, "migrate": (*simulation).migrate,
 }
 
