@@ -5,6 +5,7 @@ package netio
 import (
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -16,13 +17,19 @@ import (
 
 func withStalls(o *Options) { o.Stalls = stalls.NewRecorder(10*time.Millisecond, quietLog()) }
 
-// A busy machine may change the cause, so the test repeats the request until it is blamed.
+// A busy machine may change the cause, so the test repeats the request until it is blamed. If the
+// request never gets a quarter of a core, the right cause is the lack of a core.
 func TestALongRequestIsAStallWithItsClient(t *testing.T) {
+	var starved atomic.Int64 // requests in a row
 	h := &scripted{frame: func(c *Conn, frame []byte) {
 		c.Request = "SLOW"
+		began := time.Now()
 		var meter sysio.ThreadMeter
 		defer meter.Close()
 		for before := meter.Read().Ran; meter.Read().Ran-before < 60*time.Millisecond; {
+		}
+		if starved.Add(1); time.Since(began) < 200*time.Millisecond {
+			starved.Store(0)
 		}
 		c.Out = appendFrame(c.Out, frame)
 	}}
@@ -33,7 +40,8 @@ func TestALongRequestIsAStallWithItsClient(t *testing.T) {
 		c.recv()
 		return slices.ContainsFunc(s.Stalls().Report().Recent, func(s stalls.Stall) bool {
 			namesClient := strings.HasPrefix(s.Detail, "SLOW from "+c.LocalAddr().String())
-			return s.Cause == stalls.Request && s.Length >= 60*time.Millisecond && namesClient
+			isBlamed := s.Cause == stalls.Request && namesClient
+			return s.Length >= 60*time.Millisecond && (isBlamed || (s.Cause == stalls.CPU && starved.Load() >= 20))
 		})
 	})
 }
