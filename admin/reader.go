@@ -70,6 +70,8 @@ type Reader struct {
 	Handled int64
 	// batchMax, if set, replaces PullBatch. It is 1 once responses have been discarded.
 	batchMax int32
+	// match, if set, must select a message too.
+	match func(*Cursor, *Record) bool
 	// Handle is called for each message. If it fails, the cursor stays before the message.
 	Handle func(*Cursor, *Record) error
 }
@@ -142,7 +144,8 @@ func (r *Reader) pull(ctx context.Context, c *Cursor, offset int64, hold time.Du
 	// Drop fillers. Also compare the tags here, because the broker compares only their hashes.
 	b.records = slices.DeleteFunc(b.records, func(m *Record) bool {
 		lacksTag := len(r.Filter.TagsSet) > 0 && !slices.Contains(r.Filter.TagsSet, m.Property(message.PropertyTags))
-		return m.IsFiller() || lacksTag || (r.Key != "" && !message.HasKey(m.Properties, r.Key))
+		lacksKey := r.Key != "" && !message.HasKey(m.Properties, r.Key)
+		return m.IsFiller() || lacksTag || lacksKey || (r.match != nil && !r.match(c, m))
 	})
 	madeNoProgress := b.next == offset && len(b.records) == 0
 	if madeNoProgress && (!b.moved || hold > 0) {

@@ -10,22 +10,19 @@ import (
 
 	"peregrine/internal/message"
 	"peregrine/internal/plural"
-	"peregrine/internal/shell"
 	"peregrine/wire"
 )
 
 // RedriveOptions select dead letters, and say where their copies go.
 type RedriveOptions struct {
-	IDs     []string // only the letters with these message ids
-	Count   int64    // only so many, unless it is 0
-	Again   bool     // also the letters that have been redriven or skipped
+	LetterFilter
 	ToTopic bool     // to the source topic, and so to all its groups
 	Trusted []string // source topics that a letter may name without proof
 	DryRun  bool
 }
 
 // RedrivePlan is a redrive that has been checked. For each dead letter, Apply looks for a copy from
-// an earlier run, sends a copy if there is none, and then commits the offset of redriveGroup. So it
+// an earlier run, sends a copy if there is none, and then records that the letter is handled. So it
 // can be repeated after any failure.
 type RedrivePlan struct {
 	Action string // what to confirm, in the imperative
@@ -33,46 +30,31 @@ type RedrivePlan struct {
 	client *Client
 	RedriveOptions
 	group   string
-	cursors []*Cursor
+	letters *Letters
 	report  func(LetterOutcome) error
 
-	lock    *letterLock
-	pending map[*Cursor]int64  // the offset of the first pending letter
-	routes  map[string][]Queue // the writable queues of source topics
-	sent    int
-	unsure  bool // a search for an earlier copy has failed, and the user has been warned
+	lock   *letterLock
+	routes map[string][]Queue // the writable queues of source topics
+	sent   int
+	unsure bool // a search for an earlier copy has failed, and the user has been warned
 }
 
 // PlanRedrive prepares to deliver a group's dead letters again. It returns nil if there are none.
 func (c *Client) PlanRedrive(ctx context.Context, group string, o RedriveOptions) (*RedrivePlan, error) {
-	if o.Count < 0 {
-		return nil, Usagef("--count must not be negative")
-	}
-	cursors, err := c.DeadLetters(ctx, group)
+	letters, err := c.SelectLetters(ctx, group, o.LetterFilter)
 	if err != nil {
 		return nil, err
 	}
-	n := Remaining(cursors)
-	if o.Again {
-		n = 0
-		for _, cursor := range cursors {
-			n += cursor.MaxOffset - cursor.MinOffset
-		}
-	}
-	if n == 0 && len(o.IDs) == 0 {
-		return nil, nil
-	}
-
-	r := &RedrivePlan{client: c, RedriveOptions: o, group: group, cursors: cursors, routes: map[string][]Queue{}}
-	if err := r.findIDs(ctx, cursors); err != nil {
+	n, err := letters.Count(ctx)
+	if err != nil || n == 0 {
 		return nil, err
 	}
 
+	r := &RedrivePlan{client: c, RedriveOptions: o, group: group, letters: letters, routes: map[string][]Queue{}}
 	receivers := "that group"
 	if o.ToTopic {
 		receivers = "all groups of the source topics"
 	}
-	n = min(n, cmp.Or(o.Count, int64(len(o.IDs)), n))
 	r.Action = fmt.Sprintf("deliver %s of group %s to %s", plural.Count(n, "dead letter"), group, receivers)
 	return r, nil
 }
@@ -82,61 +64,21 @@ func (c *Client) PlanRedrive(ctx context.Context, group string, o RedriveOptions
 // the present letter too.
 func (r *RedrivePlan) Apply(ctx, reading context.Context, report func(LetterOutcome) error) (err error) {
 	r.report = report
-	cursors := r.cursors
-	reader := &Reader{Client: r.client, Group: ToolsGroup, Cursors: cursors, Limit: r.Count}
 	if !r.DryRun {
-		r.lock, err = r.client.lockLetters(ctx, cursors)
+		r.lock, err = r.client.lockLetters(ctx, r.letters.queues)
 		if err != nil {
 			return err
 		}
 		defer r.lock.release(ctx)
-		// Pull as redriveGroup. If that group's offset has been reset, the broker ignores its
-		// commits until the group has pulled.
-		reader.Group = redriveGroup
 	}
-	r.pending = map[*Cursor]int64{}
-	for _, c := range cursors {
-		r.pending[c] = c.Next
-	}
-	if r.Again {
-		Rewind(cursors)
-	}
-	reader.Handle = func(c *Cursor, letter *Record) error { return r.handle(ctx, c, letter) }
-	if err = reader.Read(reading); errors.Is(err, context.Canceled) {
+	err = r.letters.Read(reading, func(q *LetterQueue, letter *Record) error { return r.handle(ctx, q, letter) })
+	if errors.Is(err, context.Canceled) {
 		err = errors.New("interrupted; run the command again to continue")
 	}
 	if err != nil {
 		return fmt.Errorf("after %s: %w", plural.Count(r.sent, "dead letter"), err)
 	}
 	return nil
-}
-
-func (r *RedrivePlan) selects(letter *Record) bool {
-	return len(r.IDs) == 0 || slices.Contains(r.IDs, letter.ID())
-}
-
-// findIDs fails unless each --id names a letter that the run will reach.
-func (r *RedrivePlan) findIDs(ctx context.Context, cursors []*Cursor) error {
-	if len(r.IDs) == 0 {
-		return nil
-	}
-	missing := slices.Clone(r.IDs)
-	search := &Reader{Client: r.client, Group: ToolsGroup, Handle: func(_ *Cursor, letter *Record) error {
-		missing = slices.DeleteFunc(missing, func(id string) bool { return id == letter.ID() })
-		return nil
-	}}
-	for _, c := range cursors {
-		search.Cursors = append(search.Cursors, new(*c))
-	}
-	if r.Again {
-		Rewind(search.Cursors)
-	}
-	if err := search.Read(ctx); err != nil || len(missing) == 0 {
-		return err
-	}
-	return fmt.Errorf("group %s has no pending dead letter %q; "+
-		`see "peregrine dlq list %s --all", and pass --again if it was redriven or skipped before`,
-		r.group, missing[0], shell.Word(r.group))
 }
 
 // destination returns a queue of the letter's source topic, and all brokers that may have a copy.
@@ -183,13 +125,7 @@ func (r *RedrivePlan) warnUnsure(cause error) {
 	r.unsure = true
 }
 
-func (r *RedrivePlan) handle(ctx context.Context, c *Cursor, letter *Record) error {
-	if !r.selects(letter) {
-		// This letter stays pending, so commit no later offset in its queue. That would mark the
-		// letter as handled.
-		r.pending[c] = NoOffset
-		return nil
-	}
+func (r *RedrivePlan) handle(ctx context.Context, q *LetterQueue, letter *Record) error {
 	deliver := r.sendToGroup
 	if r.ToTopic {
 		deliver = r.sendToTopic
@@ -199,12 +135,16 @@ func (r *RedrivePlan) handle(ctx context.Context, c *Cursor, letter *Record) err
 		return fmt.Errorf(`dead letter %s stays pending until it is redriven or skipped: %w`, letter.ID(), err)
 	}
 	reportErr := r.report(outcomeOf(letter, outcome, to))
-	if next := int64(letter.QueueOffset) + 1; !r.DryRun && r.pending[c] != NoOffset && next > r.pending[c] {
-		if err := r.client.Commit(ctx, redriveGroup, c.Queue, next); err != nil {
-			return err
-		}
+	if r.DryRun {
+		return reportErr
 	}
-	return reportErr
+	err = r.letters.settle(ctx, q, letter)
+	if errors.Is(err, errCannotMark) {
+		// The copy is stored, and a later run finds it in the index and does not send it again.
+		r.client.note("dead letter %s stays listed as pending: %v", letter.ID(), err)
+		return reportErr
+	}
+	return cmp.Or(err, reportErr)
 }
 
 // sendToGroup asks the letter's broker to deliver it to the group again. The broker itself looks
@@ -216,7 +156,7 @@ func (r *RedrivePlan) sendToGroup(ctx context.Context, letter *Record) (outcome,
 		}
 	}
 	h := redeliveryOf(r.group, letter)
-	h.Once = !r.Again
+	h.Once = !r.All
 	h.DryRun = r.DryRun
 	result, err := r.client.redeliver(ctx, letter.Broker, h)
 	if RejectedWith(err, wire.ResponseQueryNotFound) {
@@ -241,7 +181,7 @@ func (r *RedrivePlan) sendToTopic(ctx context.Context, letter *Record) (outcome,
 	if err != nil {
 		return "", "", err
 	}
-	if !r.Again {
+	if !r.All {
 		if copied, err := r.hasCopy(ctx, brokers, to.Topic, letter); err != nil || copied {
 			return "already-sent", to.Topic, err
 		}
@@ -286,23 +226,29 @@ const lockRenewal = 10 * time.Second
 type letterLock struct {
 	*Client
 	id      string
-	cursors []*Cursor
+	queues  []*LetterQueue
 	renewed time.Time
-	// withGroup are the cursors whose broker has created redriveGroup itself, as peregrine does.
-	withGroup []*Cursor
+	// withGroup are the queues whose broker has created redriveGroup itself, as peregrine does.
+	withGroup []*LetterQueue
 }
 
-// lockLetters locks the queues, creates redriveGroup, and moves the cursors past the letters that
-// another run has handled meanwhile.
-func (c *Client) lockLetters(ctx context.Context, cursors []*Cursor) (*letterLock, error) {
-	l := &letterLock{Client: c, id: ClientID(), cursors: cursors}
+// lockLetters locks the queues, creates redriveGroup, and finds out which letters another run has
+// handled meanwhile.
+func (c *Client) lockLetters(ctx context.Context, queues []*LetterQueue) (*letterLock, error) {
+	l := &letterLock{Client: c, id: ClientID(), queues: queues}
 	err := l.renew(ctx)
-	for _, cursor := range cursors {
-		if err == nil && !slices.Contains(l.withGroup, cursor) {
-			err = c.PutGroup(ctx, cursor.Broker, wire.NewSubscriptionGroupConfig(redriveGroup))
+	for _, q := range queues {
+		if err == nil && !slices.Contains(l.withGroup, q) {
+			err = c.PutGroup(ctx, q.Broker, wire.NewSubscriptionGroupConfig(redriveGroup))
 		}
 		if err == nil {
-			cursor.Next, err = c.firstPending(ctx, cursor.Queue)
+			err = c.readProgress(ctx, q)
+		}
+		if err == nil && q.Pending() > 0 {
+			// If the offset of redriveGroup has been reset, the broker ignores the group's commits
+			// until the group has pulled.
+			r := &Reader{Client: c, Group: redriveGroup, batchMax: 1}
+			err = r.pull(ctx, &Cursor{Queue: q.Queue}, q.first, 0).err
 		}
 	}
 	if err != nil {
@@ -311,7 +257,7 @@ func (c *Client) lockLetters(ctx context.Context, cursors []*Cursor) (*letterLoc
 	return l, err
 }
 
-func (l *letterLock) body(c *Cursor) []byte {
+func (l *letterLock) body(c *LetterQueue) []byte {
 	return wire.EncodeBody(wire.LockBatchBody{ClientID: l.id, ConsumerGroup: redriveGroup,
 		MQSet: []wire.MessageQueue{{BrokerName: c.Broker.Name, Topic: c.Topic, QueueID: c.ID}}})
 }
@@ -321,7 +267,7 @@ func (l *letterLock) renew(ctx context.Context) error {
 		return nil
 	}
 	l.renewed = time.Now()
-	for _, c := range l.cursors {
+	for _, c := range l.queues {
 		response, err := l.Call(ctx, c.Broker, wire.RequestLockBatchMQ, nil, l.body(c))
 		if err != nil {
 			return err
@@ -343,7 +289,7 @@ func (l *letterLock) renew(ctx context.Context) error {
 }
 
 func (l *letterLock) release(ctx context.Context) {
-	for _, c := range l.cursors {
+	for _, c := range l.queues {
 		// Ignore an error, since the lock expires anyway.
 		_, _ = l.Call(ctx, c.Broker, wire.RequestUnlockBatchMQ, nil, l.body(c))
 	}

@@ -49,7 +49,7 @@ func (b *Broker) clampOffsets(master bool) {
 		}
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			end := message.QueueOffset(0)
-			if q := b.store.LookupQueue([]byte(p.Topic), id); q != nil {
+			if q := b.store.LookupQueue([]byte(p.Topic), offsets.QueueOf(p.Group, id)); q != nil {
 				mayRewind := master && offset > 0 && p.Group != offsets.TransactionGroup
 				if mayRewind && b.beginsAfter(q, asOf) {
 					b.offsets.Rewind(p.Group, p.Topic, id, 0)
@@ -58,6 +58,11 @@ func (b *Broker) clampOffsets(master bool) {
 				end = q.Next() // above Max while records wait for replicas
 			}
 			if offset <= end {
+				return
+			}
+			if p.Group == offsets.MarksGroup {
+				// The marked dead letter is lost. Any other value would mark another letter.
+				b.offsets.Rewind(p.Group, p.Topic, id, 0)
 				return
 			}
 			b.offsets.Rewind(p.Group, p.Topic, id, end)

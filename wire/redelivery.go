@@ -1,5 +1,7 @@
 package wire
 
+import "peregrine/internal/message"
+
 // These are peregrine's own requests, for the retries of a group.
 const (
 	// RequestRedeliver delivers a stored message again, to one group.
@@ -8,6 +10,9 @@ const (
 	// TopicGroupRequestHeader. With a topic of the group it covers POP's retries of that topic, and
 	// with %RETRY%group those of push consumers, including the ones that are not due yet.
 	RequestSkipRetries RequestCode = 29111
+	// RequestMarkDeadLetter records that a dead letter is handled, although an older letter is
+	// pending and keeps the offset of RedriveGroup from passing it.
+	RequestMarkDeadLetter RequestCode = 29113
 )
 
 // RedeliverRequestHeader is the header of REDELIVER. It names a message by its place in a queue,
@@ -30,6 +35,20 @@ type RedeliverRequestHeader struct {
 type RedeliverResponseHeader struct {
 	Topic   string `wire:"topic"`
 	Existed bool   `wire:"existed,omitempty"` // see Once
+}
+
+// MarkDeadLetterRequestHeader is the header of MARK_DEAD_LETTER. It names a letter by its place in
+// the dead letter topic of Group.
+type MarkDeadLetterRequestHeader struct {
+	Group   string `wire:"group,required"`
+	QueueID int32  `wire:"queueId,required"`
+	Offset  int64  `wire:"offset,required"`
+}
+
+// DeadLetterMarks is the body that peregrine adds to the response to a QUERY_CONSUMER_OFFSET of
+// RedriveGroup, if later letters are marked as handled. It is standard JSON.
+type DeadLetterMarks struct {
+	Offsets []message.QueueOffset `json:"offsets"`
 }
 
 // ScheduledRetries counts the messages that push consumers have sent back and that are not due yet.

@@ -58,7 +58,12 @@ func (m *Monitor) PendingDeadLetters(group string) (n int64) {
 	}
 	for _, q := range m.o.Store.QueuesOf(topic.Name()) {
 		handled, _ := m.o.Offsets.Query([]byte(wire.RedriveGroup), topic.NameBytes(), q.ID())
-		n += max(int64(q.Max()-max(handled, q.First())), 0)
+		first := max(handled, q.First())
+		pending := int64(q.Max() - first)
+		if q.ID() == 0 {
+			pending -= int64(len(m.o.Offsets.Marked(topic.Name(), first)))
+		}
+		n += max(pending, 0)
 	}
 	return n
 }

@@ -42,7 +42,14 @@ func (s *Service) CountEndedLetters(trims []store.Trim) {
 		if handled == nil {
 			handled = s.o.Offsets.Furthest(wire.DLQPrefix)
 		}
-		if ended := t.To - max(t.From, handled[topic][t.Queue.ID()]); ended > 0 {
+		from := max(t.From, handled[topic][t.Queue.ID()])
+		ended := t.To - from
+		for _, marked := range s.o.Offsets.Marked(topic, from) {
+			if marked < t.To && t.Queue.ID() == 0 {
+				ended--
+			}
+		}
+		if ended > 0 {
 			s.lettersEnded.Add(uint64(ended))
 			s.o.Logger.Warn("retention has deleted unhandled dead letters", "topic", topic, "letters", int64(ended),
 				"hint", "letters are kept for 30 days; handle them earlier with peregrine dlq")

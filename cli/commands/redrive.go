@@ -11,8 +11,9 @@ import (
 
 func (a *app) redriveCommand() *cobra.Command {
 	var o admin.RedriveOptions
+	var s letterSelection
 	cmd := a.command("redrive GROUP", "Deliver the pending dead letters of a group again", func(ctx context.Context, args []string) error {
-		return a.redriveLetters(ctx, args[0], o)
+		return a.redriveLetters(ctx, args[0], &s, o)
 	})
 	cmd.Long = "Deliver the pending dead letters of a group again, oldest first. Only this group receives them, whichever\nway it " +
 		"consumes. A copy keeps the message id and has a fresh retry count.\n\nA dead letter is pending until it is skipped, or the " +
@@ -23,23 +24,20 @@ func (a *app) redriveCommand() *cobra.Command {
 		"so that all groups of that topic receive it again")
 	flags.StringArrayVar(&o.Trusted, "trust", nil, "with --to-topic, also send dead letters whose origin in `TOPIC` is unverified, "+
 		"because the consumer that wrote them may not publish there; repeatable")
-	flags.StringArrayVar(&o.IDs, "id", nil, "redrive only the dead letter with this message `ID`; repeatable")
-	flags.Int64VarP(&o.Count, "count", "c", 0, "redrive only the oldest `N` dead letters")
-	flags.BoolVar(&o.Again, "again", false, "also send dead letters that have already been redriven or skipped")
+	s.addFlags(cmd, "redrive")
+	flags.BoolVar(&s.all, "again", false, "also send dead letters that have already been redriven or skipped")
 	flags.BoolVar(&o.DryRun, "dry-run", false, "show what would be sent and change nothing")
-	cmd.MarkFlagsMutuallyExclusive("id", "count")
 	return a.destructive(cmd)
 }
 
-func (a *app) redriveLetters(ctx context.Context, group string, o admin.RedriveOptions) error {
+func (a *app) redriveLetters(ctx context.Context, group string, s *letterSelection, o admin.RedriveOptions) error {
+	o.LetterFilter = s.filter()
 	plan, err := a.PlanRedrive(ctx, group, o)
 	if err != nil {
 		return err
 	}
 	if plan == nil {
-		if !a.json {
-			a.note("group %s has no pending dead letters", group)
-		}
+		a.noteIfNone(0, "%s", s.noneIn(group))
 		return nil
 	}
 	if !o.DryRun {

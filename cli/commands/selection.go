@@ -8,7 +8,7 @@ import (
 	"peregrine/admin"
 )
 
-// selection has the flags with which "consume" and "topic export" choose messages.
+// selection has the flags with which "consume", "topic export" and "dlq" choose messages.
 type selection struct {
 	from, to      admin.Position
 	key, tag, sql string
@@ -24,9 +24,11 @@ func (s *selection) addFlags(cmd *cobra.Command, verb string) {
 	cmd.MarkFlagsMutuallyExclusive("tag", "sql")
 	cmd.PreRunE = func(*cobra.Command, []string) error {
 		switch {
-		// An empty key, as from an unset variable in a script, would select all messages.
+		// An empty filter, as from an unset variable in a script, would select all messages.
 		case flags.Changed("key") && (s.key == "" || strings.Contains(s.key, " ")):
 			return admin.Usagef("a key must not be empty or contain a space")
+		case flags.Changed("tag") && s.tag == "", flags.Changed("sql") && s.sql == "":
+			return admin.Usagef("--tag and --sql must not be empty; leave the flag out to select all messages")
 		case s.from.IsAfter(s.to):
 			return admin.Usagef("the time range ends before it begins; give the earlier time in --from")
 		}

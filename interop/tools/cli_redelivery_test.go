@@ -22,24 +22,24 @@ func TestCommandLineDeliversAgainToOneGroup(t *testing.T) {
 	c.Is("dlq redrive post -c 1 --dry-run", "outcome", "would-send")
 	c.Becomes("consume %RETRY%post", "body", "")
 	c.Is("dlq redrive post --yes --id "+ids[1], "outcome", "sent")
-	c.Is("dlq list post", "body", "a b c d e")
+	c.Is("dlq list post", "body", "a c d e")
 	c.Becomes("message id %RETRY%post "+ids[1], "body", "b")
-	c.Is("dlq redrive post --yes -c 2", "outcome", "sent already-sent")
-	c.Is("dlq list post", "body", "c d e")
+	c.Is("dlq redrive post --yes -c 2", "outcome", "sent sent")
+	c.Is("dlq list post", "body", "d e")
 
 	// The commits are lost, as if the command or the broker had been killed.
-	c.Becomes("message id %RETRY%post "+ids[0], "body", "a")
+	c.Becomes("message id %RETRY%post "+ids[2], "body", "c")
 	c.OK("group seek PEREGRINE_REDRIVE %DLQ%post --to beginning --yes")
 	c.Is("dlq redrive post --yes -c 3", "outcome", "already-sent already-sent sent")
-	c.Becomes("consume %RETRY%post", "body,tag,reconsumeTimes", "b,tag,0 a,tag,0 c,tag,0")
-	if copies := c.OK("consume %RETRY%post --json"); strings.Count(copies, `"RETRY_TOPIC":"mail"`) != 3 {
+	c.Becomes("consume %RETRY%post", "body,tag,reconsumeTimes", "b,tag,0 a,tag,0 c,tag,0 d,tag,0")
+	if copies := c.OK("consume %RETRY%post --json"); strings.Count(copies, `"RETRY_TOPIC":"mail"`) != 4 {
 		c.Errorf("consumers would not recognize the topic: %s", copies)
 	}
 
 	// An orderly consumer holds a lock. A send to its retry topic would become a new dead letter.
 	c.Request(member, wire.RequestLockBatchMQ, nil, wire.EncodeBody(wire.LockBatchBody{ClientID: "app@1", ConsumerGroup: "post",
 		MQSet: []wire.MessageQueue{{BrokerName: c.Fields(c.OK("cluster --json"), "broker"), Topic: "mail"}}}))
-	c.Is("dlq redrive post --yes", "outcome", "sent sent")
+	c.Is("dlq redrive post --yes", "outcome", "sent")
 	c.Is("message redeliver mail "+ids[0]+" post --yes", "action", "redelivered")
 	c.Fails("message redeliver mail "+ids[0]+" missing --yes", "does not exist")
 	c.Becomes("consume %RETRY%post", "body", "b a c d e a")

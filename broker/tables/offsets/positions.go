@@ -422,7 +422,7 @@ func (t *Positions) GroupsOf(topic string) []string {
 // Furthest returns the highest offset that any group has in each queue of the topics with a prefix.
 func (t *Positions) Furthest(prefix string) map[string]map[message.QueueID]message.QueueOffset {
 	byTopic := map[string]map[message.QueueID]message.QueueOffset{}
-	for _, p := range t.filter(func(p Pair) bool { return strings.HasPrefix(p.Topic, prefix) }) {
+	for _, p := range t.filter(func(p Pair) bool { return strings.HasPrefix(p.Topic, prefix) && p.Group != MarksGroup }) {
 		p.Each(func(id message.QueueID, offset message.QueueOffset) {
 			nested.Set(byTopic, p.Topic, id, max(offset, byTopic[p.Topic][id]))
 		})

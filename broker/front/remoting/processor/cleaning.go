@@ -143,7 +143,7 @@ func (s *service) rewind(queues []*store.Queue) {
 		deleted[offsets.Key{Topic: q.Topic(), QueueID: q.ID()}] = true
 	}
 	for key := range s.Offsets.Snapshot() {
-		if deleted[offsets.Key{Topic: key.Topic, QueueID: key.QueueID}] {
+		if deleted[offsets.Key{Topic: key.Topic, QueueID: offsets.QueueOf(key.Group, key.QueueID)}] {
 			s.Offsets.Rewind(key.Group, key.Topic, key.QueueID, 0)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"peregrine/broker/filter"
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/names"
+	"peregrine/broker/tables/offsets"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -295,7 +296,7 @@ func (s *service) subscriptionByConsumer(_ *Request, h wire.TopicGroupRequestHea
 // the topic or have offsets for it.
 func (s *service) topicConsumeByWho(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	all := slices.Concat(s.Clients.GroupsOf(h.Topic), s.Offsets.GroupsOf(h.Topic))
-	all = slices.DeleteFunc(all, func(group string) bool { return r.hides(group, "") })
+	all = slices.DeleteFunc(all, func(group string) bool { return group == offsets.MarksGroup || r.hides(group, "") })
 	slices.Sort(all)
 	return success(nil, wire.EncodeBody(struct {
 		GroupList []string `json:"groupList"`

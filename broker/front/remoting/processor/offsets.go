@@ -35,7 +35,7 @@ func (s *service) queryOffset(r *Request, h wire.QueryConsumerOffsetRequestHeade
 	group, topic := []byte(h.ConsumerGroup), []byte(h.Topic)
 	id := message.QueueID(h.QueueID)
 	if offset, ok := s.Offsets.Query(group, topic, id); ok {
-		return success(wire.OffsetResponseHeader{Offset: int64(offset)}, nil)
+		return success(wire.OffsetResponseHeader{Offset: int64(offset)}, s.marksBody(&h, offset))
 	}
 	logStart := func(start, reason string) {
 		s.Logger.Debug("group has no offset", "start", start, "reason", reason, "group", names.Quote(h.ConsumerGroup),

@@ -57,6 +57,38 @@ func (r *Request) rejectedOrUnreadable(err error) wire.Reply {
 	return r.unreadable(err)
 }
 
+// markDeadLetter serves MARK_DEAD_LETTER.
+func (s *service) markDeadLetter(r *Request, h wire.MarkDeadLetterRequestHeader) wire.Reply {
+	name, letter := wire.DLQPrefix+h.Group, message.QueueOffset(h.Offset)
+	topic, q := s.Topics.Find(name), s.Store.LookupQueue([]byte(name), 0)
+	redrive := s.Groups.Find(wire.RedriveGroup)
+	switch {
+	case h.QueueID != 0:
+		return failure(wire.ResponseInvalidParameter, "only dead letters in queue 0 can be marked; handle the older letters first")
+	case topic == nil || q == nil || letter < 0 || letter >= q.Max():
+		return failure(wire.ResponseNoMessage, fmt.Sprintf("group %s has no dead letter at offset %d", names.Quote(h.Group), h.Offset))
+	case redrive == nil:
+		return failure(wire.ResponseSubscriptionGroupNotExist, wire.RedriveGroup+" does not exist; lock the dead letter queue first")
+	}
+	// The marks are reported together with the offset of the redrive group, so it needs an offset.
+	s.Offsets.CommitIfNone(r.adminAccount(), redrive, topic, 0)
+	handled, _ := s.Offsets.Query(redrive.NameBytes(), topic.NameBytes(), 0)
+	r.Access.Note(fmt.Sprintf("offset=%d", h.Offset))
+	return replyOf(s.Offsets.Mark(r.adminAccount(), topic, letter, max(handled, q.First())))
+}
+
+// marksBody returns the body for the response to a query that has found an offset, or nil.
+func (s *service) marksBody(h *wire.QueryConsumerOffsetRequestHeader, offset message.QueueOffset) []byte {
+	if h.ConsumerGroup != wire.RedriveGroup || h.QueueID != 0 {
+		return nil
+	}
+	marked := s.Offsets.Marked(h.Topic, offset)
+	if len(marked) == 0 {
+		return nil
+	}
+	return jsonReply(wire.DeadLetterMarks{Offsets: marked}).Body
+}
+
 // skipRetries serves SKIP_RETRIES.
 func (s *service) skipRetries(r *Request, h wire.TopicGroupRequestHeader) wire.Reply {
 	group := s.Groups.Find(h.Group)
