@@ -114,7 +114,7 @@ func isFromRocketMQ4(response *wire.Command) bool {
 }
 
 // IsMissing reports whether err is about a topic or a message that does not exist.
-func IsMissing(err error) bool { return errors.Is(err, ErrNoTopic) || errors.Is(err, errNoMessage) }
+func IsMissing(err error) bool { return errors.Is(err, ErrNoTopic) || errors.Is(err, ErrNoMessage) }
 
 // IsInvalid reports whether err is about the user's input.
 func IsInvalid(err error) bool {

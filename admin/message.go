@@ -26,9 +26,11 @@ const (
 
 var (
 	errIndexIncomplete = errors.New(wire.RemarkIndexIncomplete)
-	errNoMessage       = errors.New("no message")
 	errMoreMessages    = errors.New("there are more messages than one search can hold; give a shorter time range with --from and --to")
 )
+
+// ErrNoMessage marks the error of FindByID for an id that no stored message has.
+var ErrNoMessage = errors.New("no message")
 
 // KeyQuery selects the messages of a topic that have a key or an id.
 type KeyQuery = wire.QueryMessageRequestHeader
@@ -171,7 +173,7 @@ func (c *Client) FindByID(ctx context.Context, topic, id string) ([]*Record, err
 		c.note("warning: there may be more copies of the message than these %d", len(records))
 		return records, nil
 	} else if err == nil && len(records) == 0 {
-		err = fmt.Errorf("topic %s has %w with the id %.255q; %s", topic, errNoMessage, id, NotFoundHint)
+		err = fmt.Errorf("topic %s has %w with the id %.255q; %s", topic, ErrNoMessage, id, NotFoundHint)
 	}
 	return records, err
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"peregrine/internal/message"
 	"peregrine/wire"
 )
 
@@ -67,4 +68,33 @@ func (c *Client) FindPending(ctx context.Context, topic, key string, count int32
 		c.note("not all messages that wait for their time or their transaction could be searched")
 	}
 	return found
+}
+
+// ViewPending returns the pending timer or the open transaction that has an id, from each broker of
+// a topic that has such a message. The error comes with what the other brokers have returned.
+func (c *Client) ViewPending(ctx context.Context, topic, id string) ([]*Record, error) {
+	route, err := c.Route(ctx, topic)
+	if err != nil {
+		return nil, err
+	}
+	lists, err := Each(BrokersOf(route), func(b Server) ([]*Record, error) {
+		response, err := c.Call(ctx, b, wire.RequestViewPending, wire.PendingMessageRequestHeader{Topic: topic, MsgID: id}, nil)
+		if RejectedWith(err, wire.ResponseQueryNotFound) {
+			return nil, nil
+		} else if err != nil {
+			return nil, err
+		}
+		return parseRecords(b, response.Body)
+	})
+	return slices.Concat(lists...), err
+}
+
+// IsTimer reports whether a record of ViewPending is a timer. Otherwise it is a half message.
+func (r *Record) IsTimer() bool { return string(r.Topic) == message.TimerTopic }
+
+// EndPending applies an action, such as wire.CancelTimer, to a record of ViewPending. The user
+// needs Update and Pub on the topic.
+func (c *Client) EndPending(ctx context.Context, m *Record, action string) error {
+	h := wire.EndPendingRequestHeader{Topic: m.Property(message.PropertyRealTopic), MsgID: m.ID(), Action: action}
+	return c.perform(ctx, m.Broker, wire.RequestEndPending, h, nil)
 }

@@ -65,6 +65,7 @@ var commandArguments = map[string]string{
 	"group members": "g", "group unsubscribe": "g T --yes",
 	"group seek": "g --to beginning -y", "group stack": "g c", "group why": "g",
 	"message id": "T ID1", "message key": "T k", "message offset": "T 0 0", "message history": "T ID1", "message redeliver": "T ID1 g",
+	"message cancel": "T ID1 -y", "message commit": "T ID1 -y", "message rollback": "T ID1 -y",
 	"dlq redrive": "g -y", "dlq skip": "g -y", "lite lag": "g", "lite parent": "T", "lite describe": "T l",
 	"cluster add": "broker-a --all-topics --wait 0s", "cluster retire": "broker-a --dry-run --wait 0s", "cluster adopt": "broker-a",
 	"config set": "fileReservedTime=9 -y", "config unset": "fileReservedTime -y",

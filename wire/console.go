@@ -11,6 +11,11 @@ const (
 	RequestListTimers RequestCode = 29051
 	// RequestListTransactions returns a PendingList of open transactions.
 	RequestListTransactions RequestCode = 29052
+	// RequestViewPending returns the record of a pending timer or of an open transaction, or
+	// QUERY_NOT_FOUND.
+	RequestViewPending RequestCode = 29053
+	// RequestEndPending cancels a pending timer, or ends an open transaction.
+	RequestEndPending RequestCode = 29054
 )
 
 // PortConsole is the ForwardConnectionBody.Port of a user of the web console.
@@ -34,11 +39,35 @@ type ListPendingRequestHeader struct {
 	Delayed bool `wire:"delayed,omitempty"`
 }
 
+// PendingMessageRequestHeader is the header of VIEW_PENDING_MESSAGE.
+type PendingMessageRequestHeader struct {
+	Topic string `wire:"topic,required"` // to which the message was sent
+	MsgID string `wire:"msgId,required"` // its UNIQ_KEY
+}
+
+// EndPendingRequestHeader is the header of END_PENDING_MESSAGE.
+type EndPendingRequestHeader struct {
+	Topic  string `wire:"topic,required"`
+	MsgID  string `wire:"msgId,required"`
+	Action string `wire:"action,required"`
+}
+
+// The values of EndPendingRequestHeader.Action.
+const (
+	CancelTimer         = "cancel"
+	CommitTransaction   = "commit"
+	RollBackTransaction = "rollback"
+)
+
 // PendingList has messages that consumers cannot see yet. It is standard JSON.
 type PendingList struct {
 	Messages []PendingMessage `json:"messages"`
 	More     bool             `json:"more"` // a limit has ended the list
 	Key      string           `json:"-"`    // of the request
+	// ByID makes Key match only an id. The search then ends at the first match, and sets Record in
+	// place of Messages.
+	ByID   bool   `json:"-"`
+	Record []byte `json:"-"`
 }
 
 // PendingMessage describes a timer, a delayed or a half message, without its content.
@@ -54,6 +83,9 @@ type PendingMessage struct {
 // Wants reports whether a message with these properties has l.Key, if that is set.
 func (l *PendingList) Wants(properties []byte) bool {
 	id, _ := message.GetProperty(properties, message.PropertyUniqKey)
+	if l.ByID {
+		return l.Key == string(id)
+	}
 	return l.Key == "" || l.Key == string(id) || message.HasKey(properties, l.Key)
 }
 

@@ -111,11 +111,18 @@ func (s *Service) Recall(by account.ID, topic, handle string) (uniqKey string, _
 
 // StoreRecall is the part of Recall that does not wait. It returns the end of the recall's record.
 func (s *Service) StoreRecall(by account.ID, topic, handle string) (uniqKey string, end message.PhyOffset, err *wire.Error) {
+	if !s.settings.Load().RecallMessageEnable {
+		return "", 0, errRecallOff
+	}
+	return s.StoreCancellation(by, topic, handle)
+}
+
+// StoreCancellation is StoreRecall for an administrator. recallMessageEnable is only for producers,
+// so that an operator need not open recalls to all of them in order to cancel one timer.
+func (s *Service) StoreCancellation(by account.ID, topic, handle string) (uniqKey string, end message.PhyOffset, err *wire.Error) {
 	set, began := s.settings.Load(), s.store.Now()
 	h, ok := timer.ParseHandle(handle)
 	switch {
-	case !set.RecallMessageEnable:
-		return "", 0, errRecallOff
 	case s.rejection.Load() != nil, began < message.Millis(set.StartAcceptSendRequestTimeStamp),
 		int32(set.BrokerPermission)&topics.PermWrite == 0 && !set.AllowRecallWhenBrokerNotWriteable:
 		return "", 0, wire.NewError(wire.ResponseServiceNotAvailable, "recall failed, broker service not available")

@@ -37,6 +37,17 @@ func (s *Service) newListing() *listing {
 // Unless it is empty, wanted is their id or one of their keys. List looks at no more than
 // listedEntriesMax entries and listedBytesMax of records. Any goroutine may call it, and it blocks.
 func (s *Service) List(ctx context.Context, count int, wanted string, match func(topic []byte) bool) (wire.PendingList, error) {
+	return s.search(ctx, wire.PendingList{Key: wanted}, count, match)
+}
+
+// Find is List for the record of the next timer of a topic that has an id; see
+// wire.PendingList.ByID.
+func (s *Service) Find(ctx context.Context, topic, id string) (wire.PendingList, error) {
+	return s.search(ctx, wire.PendingList{Key: id, ByID: true}, 1, func(name []byte) bool { return string(name) == topic })
+}
+
+// search returns query, an empty list, with the timers that it wants.
+func (s *Service) search(ctx context.Context, query wire.PendingList, count int, match func(topic []byte) bool) (wire.PendingList, error) {
 	ctx, cancel := context.WithTimeout(ctx, listWaitMax)
 	defer cancel()
 	for {
@@ -47,7 +58,7 @@ func (s *Service) List(ctx context.Context, count int, wanted string, match func
 		}
 		select {
 		case l := <-reply:
-			list, err := s.list(l, count, wanted, match)
+			list, err := s.list(l, query, count, match)
 			// os.ErrClosed means that a merge has closed a run while it was being listed. In that
 			// case, try again with a new listing.
 			if !errors.Is(err, os.ErrClosed) || ctx.Err() != nil {
@@ -61,8 +72,7 @@ func (s *Service) List(ctx context.Context, count int, wanted string, match func
 
 // list consumes l to find the next count pending timers. It must skip the same cancelled entries as
 // Service.take, or it would show timers that are never delivered.
-func (s *Service) list(l *listing, count int, wanted string, match func(topic []byte) bool) (list wire.PendingList, _ error) {
-	list.Key = wanted
+func (s *Service) list(l *listing, list wire.PendingList, count int, match func(topic []byte) bool) (wire.PendingList, error) {
 	var k key
 	var record []byte
 	read := 0
@@ -72,7 +82,10 @@ func (s *Service) list(l *listing, count int, wanted string, match func(topic []
 			return list, err
 		}
 		k = append(k[:0], head.key()...)
-		if wanted != "" && k.kind() == kindTimer && match(k.topic()) {
+		id, _, _ := bytes.Cut(k[8:], []byte{message.PropertySeparator})
+		// The entry's key has the id, so a search by id need not read the other records.
+		isCandidate := k.kind() == kindTimer && (!list.ByID || string(id) == list.Key)
+		if list.Key != "" && isCandidate && match(k.topic()) {
 			if record, err = recordOf(r, head, record); err != nil {
 				return list, err
 			}
@@ -87,14 +100,16 @@ func (s *Service) list(l *listing, count int, wanted string, match func(topic []
 			continue
 		}
 		l.last = append(l.last[:0], k...)
-		isPending := k.kind() == kindTimer && !k.isIn(&l.apache) && !k.isIn(&l.master)
+		isPending := isCandidate && !k.isIn(&l.apache) && !k.isIn(&l.master)
 		if !isPending || !match(k.topic()) || s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
 			continue
 		}
-		id, _, _ := bytes.Cut(k[8:], []byte{message.PropertySeparator})
-		var v message.View
-		if wanted != "" && (message.ParseView(record, &v) != nil || !list.Wants(v.Properties)) {
+		if !wants(&list, record) {
 			continue
+		}
+		if list.ByID {
+			list.Record = record
+			return list, nil
 		}
 		if !list.Add(count, k.topic(), id, nil, int64(k.due())) {
 			break
@@ -102,6 +117,12 @@ func (s *Service) list(l *listing, count int, wanted string, match func(topic []
 	}
 	list.More = true
 	return list, nil
+}
+
+// wants reports whether a timer has the key of list. record is valid only if list has a key.
+func wants(list *wire.PendingList, record []byte) bool {
+	var v message.View
+	return list.Key == "" || (message.ParseView(record, &v) == nil && list.Wants(v.Properties))
 }
 
 // recordOf reads the record of head, which pendingSet.head has returned with r, into dst.

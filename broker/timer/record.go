@@ -197,6 +197,15 @@ func AppendHandle(dst, topic []byte, broker string, time message.Millis, uniqKey
 	return dst, dst[end:len(dst):len(dst)]
 }
 
+// HandleOf returns the recall handle of the timer record v.
+func HandleOf(v *message.View, broker string) string {
+	var p message.PropertyMap
+	p.Parse(v.Properties)
+	slot, _ := parseTime(p.Get(message.PropertyTimerOutMs))
+	_, handle := AppendHandle(nil, p.Get(message.PropertyRealTopic), broker, slot+1, p.Get(message.PropertyUniqKey))
+	return string(handle)
+}
+
 // ParseHandle decodes a recall handle, with or without padding.
 func ParseHandle(text string) (h Handle, ok bool) {
 	if len(text) > handleBytesMax {

@@ -14,7 +14,7 @@
 //	late.go     checks of discarded transactions
 //	retain.go   what retention must keep, and reading from the tier
 //	check.go    CHECK_TRANSACTION_STATE
-//	list.go     LIST_TRANSACTIONS
+//	list.go     the open transactions, for administrators
 //	service.go  the two goroutines, start and stop
 //
 // # Checks

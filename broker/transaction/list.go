@@ -12,8 +12,18 @@ import (
 // List returns the first count open transactions of the topics that match, in the order of their
 // newest half messages. Unlike EachOpen, it holds up no decision while it reads. The error is a
 // *store.PendingError if it needs the tier. Unless it is empty, key is their id or a key of theirs.
-func (s *Service) List(count int, key string, match func(topic []byte) bool) (list wire.PendingList, _ error) {
-	list.Key = key
+func (s *Service) List(count int, key string, match func(topic []byte) bool) (wire.PendingList, error) {
+	return s.search(wire.PendingList{Key: key}, count, match)
+}
+
+// Find is List for the newest half message of the open transaction of a topic that has an id; see
+// wire.PendingList.ByID.
+func (s *Service) Find(topic, id string) (wire.PendingList, error) {
+	return s.search(wire.PendingList{Key: id, ByID: true}, 1, func(name []byte) bool { return string(name) == topic })
+}
+
+// search returns list, which is empty, with the transactions that it wants.
+func (s *Service) search(list wire.PendingList, count int, match func(topic []byte) bool) (wire.PendingList, error) {
 	if s.recovering.Load() {
 		return list, errors.New(remarkRecovering)
 	}
@@ -46,6 +56,10 @@ func (s *Service) List(count int, key string, match func(topic []byte) bool) (li
 		topic := h.props.Get(message.PropertyRealTopic)
 		if !match(topic) || !list.Wants(h.Properties) || s.topicDeleted(&h) || !s.isOpen(&h) {
 			continue
+		}
+		if list.ByID {
+			list.Record = buf
+			break
 		}
 		id := h.props.Get(message.PropertyUniqKey)
 		if !list.Add(count, topic, id, h.props.Get(message.PropertyProducerGroup), int64(h.BornTimestamp)) {

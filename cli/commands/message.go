@@ -3,6 +3,7 @@ package commands
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 
@@ -19,7 +20,7 @@ func (a *app) messageCommand() *cobra.Command {
 	})
 	key.Flags().StringVar(&from, "from", "", "show only messages stored at or after this `TIME`, such as 2h (ago) or 2026-01-31T08:00")
 	key.Flags().StringVar(&to, "to", "", "show only messages stored at or before this `TIME`")
-	return parent("message", "Look up messages, their history, timers and transactions; deliver one again", key,
+	return parent("message", "Look up messages, deliver them again, cancel timers and end transactions", key,
 		a.command("id TOPIC ID", "Show the message with a message id (msgId) or an offset id (offsetMsgId)", a.messagesByID),
 		a.command("offset TOPIC QUEUE OFFSET", "Show the message at an offset of a queue", a.messageByOffset),
 		a.command("history TOPIC ID", "Show whether each consumer group has reached a message, and the message's retries and traces",
@@ -27,7 +28,10 @@ func (a *app) messageCommand() *cobra.Command {
 		a.destructive(a.command("redeliver TOPIC ID GROUP", "Deliver a message again, to one group", a.redeliverMessage)),
 		a.pendingCommand("timers", "pending timer messages", wire.RequestListTimers, "DUE", "BROKER", "TOPIC", "ID"),
 		a.pendingCommand("transactions", "open transactions", wire.RequestListTransactions,
-			"BORN", "BROKER", "TOPIC", "ID", "PRODUCER-GROUP"))
+			"BORN", "BROKER", "TOPIC", "ID", "PRODUCER-GROUP"),
+		a.endPendingCommand(wire.CancelTimer, "Cancel a pending timer message", "canceled"),
+		a.endPendingCommand(wire.CommitTransaction, "Commit an open transaction, in place of its producer", "committed"),
+		a.endPendingCommand(wire.RollBackTransaction, "Roll back an open transaction, in place of its producer", "rolled back"))
 }
 
 func (a *app) messagesByKey(ctx context.Context, args []string, from, to string) error {
@@ -48,6 +52,9 @@ func (a *app) messagesByKey(ctx context.Context, args []string, from, to string)
 
 func (a *app) messagesByID(ctx context.Context, args []string) error {
 	records, err := a.FindByID(ctx, args[0], args[1])
+	if errors.Is(err, admin.ErrNoMessage) {
+		return a.printPending(ctx, args[0], args[1], err)
+	}
 	a.printDetails(records)
 	return err
 }

@@ -115,6 +115,10 @@ func (b *fixture) StoreRecall(_ account.ID, _, handle string) (string, message.P
 	return handle, 0, nil
 }
 
+func (b *fixture) StoreCancellation(by account.ID, topic, handle string) (string, message.PhyOffset, *wire.Error) {
+	return b.StoreRecall(by, topic, handle)
+}
+
 func newFixture(t *testing.T, settings ...string) *fixture {
 	t.Helper()
 	b := &fixture{t: t, version: 513, memoryWindow: 1 << 30}

@@ -132,6 +132,7 @@ type Producer interface {
 	AwaitAppended() *wire.Error
 	Delay(user account.ID) time.Duration
 	StoreRecall(by account.ID, topic, handle string) (uniqKey string, end message.PhyOffset, err *wire.Error)
+	StoreCancellation(by account.ID, topic, handle string) (uniqKey string, end message.PhyOffset, err *wire.Error)
 	AwaitRecall(end message.PhyOffset) *wire.Error
 	DeleteLightQueue(name string) error
 }
@@ -376,6 +377,8 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestListQuotas:                           s.listQuotas,
 		wire.RequestGetConsoleView:                       typed(s.consoleView),
 		wire.RequestListTimers:                           typed(s.listTimers),
+		wire.RequestViewPending:                          typed(s.viewPending),
+		wire.RequestEndPending:                           typed(s.endPending),
 		wire.RequestListTransactions:                     typed(s.listTransactions),
 		wire.RequestSetRetirement:                        typed(s.setRetirement),
 		wire.RequestGetBacklog:                           s.getBacklog,
