@@ -261,7 +261,7 @@ func (s *sampler) sampleGroup(g *observed, last *groupHistory) *groupHistory {
 	}
 	for i := range g.progress {
 		sub := g.progress[i].Subscription
-		h.topics[sub].stalls = s.sampleStalls(g, held[i].heads, last.topics[sub], h.consumed+working)
+		h.topics[sub].stalls = s.sampleStalls(g, held[i].heads, last.topics[sub], h.consumed+working, s.next.lasted(h.consumedAt))
 	}
 	h.scheduled = s.sampleScheduled(g, last.scheduled)
 	h.retries = last.retries.with(point{now, h.consumed, retries + h.scheduled.count}, s.next.window)

@@ -129,6 +129,10 @@ type stall struct {
 	// many messages as they had in flight, apart from the head, when the stall began. Until then,
 	// the head may simply be waiting in a client's buffer behind those messages.
 	overtaken int64
+	// stoodStill is set once the whole group has finished nothing for a window of this stall. The
+	// head then stays stuck when an operator frees another queue. Overtaken may never be reached in
+	// that case, because it counts the messages behind the heads of all blocked queues.
+	stoodStill bool
 
 	// A pull consumer need not commit the messages that its filter skips, so its offset can stand
 	// still at a message that it does not want. suspect is the first offset from the head on that
@@ -141,7 +145,8 @@ type stall struct {
 // sampleStalls records for each head, the first unfinished message of a queue, since when it has
 // stayed the same. It continues the stalls in last, the previous sample, which may be nil. allDone
 // is the value that groupHistory.consumed will have when all messages now in flight are finished.
-func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, allDone int64) map[place]stall {
+// standsStill says that the group has finished no message for a window.
+func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, allDone int64, standsStill bool) map[place]stall {
 	if len(heads) == 0 || len(g.members) == 0 {
 		return nil
 	}
@@ -167,6 +172,7 @@ func (s *sampler) sampleStalls(g *observed, heads []head, last *topicHistory, al
 			fresh.isSkipping = !found
 			st = fresh
 		}
+		st.stoodStill = st.stoodStill || (standsStill && s.next.lasted(st.since))
 		stalls[h.place] = st
 	}
 	return stalls
@@ -239,7 +245,6 @@ func (d *examination) stuckHeads(p *Progress, t *topicHistory) (list []stuck) {
 	if len(t.stalls) == 0 {
 		return nil
 	}
-	standsStill := d.history.lasted(d.past.consumedAt)
 	for _, h := range d.holdingsOf(d.observed, p).heads {
 		st, known := t.stalls[h.place]
 		if !known || !st.continues(h) || !st.isWanted || !d.history.lasted(st.since) {
@@ -250,7 +255,7 @@ func (d *examination) stuckHeads(p *Progress, t *topicHistory) (list []stuck) {
 		if h.unheard && !(d.history.lasted(st.since+d.history.window) && d.history.lasted(t.limitedAt)) {
 			continue
 		}
-		if standsStill || d.past.consumed >= st.overtaken || h.attempts > 1 {
+		if st.stoodStill || d.past.consumed >= st.overtaken || h.attempts > 1 {
 			h.behind -= int64(st.suspect - h.offset)
 			h.offset = st.suspect
 			list = append(list, stuck{h, st.since})

@@ -309,6 +309,22 @@ func TestBlockedQueueOfAnOrderlyPullConsumer(t *testing.T) {
 	s.expectAfterAWindow(diagnosis.BlockedFIFO, "member a", "message q0m0", "3 messages behind", "--queue 0 --to 1")
 }
 
+func TestAQueueStaysBlockedWhenAnotherQueueIsFreed(t *testing.T) {
+	s := newScene(t)
+	a := s.join("a", "*")
+	for queue := range int32(2) {
+		s.c.MustCall(wire.RequestLockBatchMQ, nil, fmt.Sprintf(
+			`{"clientId":"a","consumerGroup":"G","mqSet":[{"brokerName":%q,"topic":"T","queueId":%d}]}`, s.Config.BrokerName, queue))
+		s.send(queue, 20)
+		s.pull(a, queue, 0)
+	}
+	s.expectAfterAWindow(diagnosis.BlockedFIFO, "1 other queue")
+
+	s.commit(0, 5)
+	s.pass(1)
+	s.expect(diagnosis.BlockedFIFO, "message q1m0")
+}
+
 func TestBlockedQueueOfAnOrderedPop(t *testing.T) {
 	s := newScene(t)
 	s.setGroup(`,"consumeMessageOrderly":true`)
