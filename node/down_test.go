@@ -63,7 +63,7 @@ var commandArguments = map[string]string{
 	"topic import": "T DIR/export",
 	"group create": "new", "group update": "g --retries 3", "group delete": "g -y", "group describe": "g", "group lag": "g",
 	"group members": "g", "group unsubscribe": "g T --yes",
-	"group seek": "g --to beginning -y", "group stack": "g c", "group why": "g",
+	"group seek": "g --to beginning -y", "group stack": "g c", "group why": "g", "group unblock": "g -y",
 	"message id": "T ID1", "message key": "T k", "message offset": "T 0 0", "message history": "T ID1", "message redeliver": "T ID1 g",
 	"message cancel": "T ID1 -y", "message commit": "T ID1 -y", "message rollback": "T ID1 -y",
 	"dlq redrive": "g -y", "dlq skip": "g -y", "lite lag": "g", "lite parent": "T", "lite describe": "T l",

@@ -13,6 +13,10 @@ const (
 	// RequestMarkDeadLetter records that a dead letter is handled, although an older letter is
 	// pending and keeps the offset of RedriveGroup from passing it.
 	RequestMarkDeadLetter RequestCode = 29113
+	// RequestUnblockQueue stores a message as a dead letter of a group, and moves the group past
+	// it. The response is QUERY_NOT_FOUND unless the group's diagnosis has the message as a
+	// blocker.
+	RequestUnblockQueue RequestCode = 29114
 )
 
 // RedeliverRequestHeader is the header of REDELIVER. It names a message by its place in a queue,
@@ -35,6 +39,15 @@ type RedeliverRequestHeader struct {
 type RedeliverResponseHeader struct {
 	Topic   string `wire:"topic"`
 	Existed bool   `wire:"existed,omitempty"` // see Once
+}
+
+// UnblockQueueRequestHeader is the header of UNBLOCK_QUEUE. It names a message as REDELIVER does.
+type UnblockQueueRequestHeader struct {
+	Group   string `wire:"group,required"`
+	Topic   string `wire:"topic,required"`
+	QueueID int32  `wire:"queueId,required"`
+	Offset  int64  `wire:"offset,required"`
+	MsgID   string `wire:"msgId,required"`
 }
 
 // MarkDeadLetterRequestHeader is the header of MARK_DEAD_LETTER. It names a letter by its place in

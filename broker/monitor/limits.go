@@ -25,6 +25,9 @@ const (
 	sizeStretches, sizeSampleUnits = 16, 256
 	sizeAgeMax                     = time.Minute
 
+	// blockersMax bounds the blocking messages that a finding lists, each of which takes a read.
+	blockersMax = 256
+
 	// pauseWindows is for how many diagnosis windows the pause of a member is reported. A pause
 	// shows only when there is a message, and the operator may ask some minutes after that.
 	pauseWindows = 10

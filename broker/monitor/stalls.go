@@ -274,6 +274,7 @@ func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
 	h := list[0]
 	f := diagnosis.Finding{Cause: diagnosis.HangingMessage, Topic: p.Topic, Member: h.member, Seconds: d.secondsSince(h.since)}
 	f.Message = d.describe(h.place, h.offset)
+	f.Blockers = d.blockersAmong(list)
 	holder := "a member"
 	stack := fmt.Sprintf(`find it with "peregrine group members %s" and look at its threads`, shell.Word(d.Name()))
 	if h.member != "" {
@@ -317,11 +318,47 @@ func (d *examination) checkStalls(p *Progress, t *topicHistory) bool {
 	return true
 }
 
+// isMovable reports whether a stuck message may be moved to the dead letters. It must block an
+// ordered queue, and a member must have tried it. That is not known while the members have not
+// followed the last reset of the queue, because they may still be working on an earlier message.
+// A lite topic is not moved by a reset of a queue.
+func (d *examination) isMovable(h head) bool {
+	awaitsMember := h.pulled && d.o.Offsets.ResetPending(d.NameBytes(), []byte(h.topic), h.id)
+	return h.ordered && h.lite == "" && !h.unheard && !awaitsMember
+}
+
+func (d *examination) blockersAmong(list []stuck) (blockers []diagnosis.Message) {
+	for _, h := range list {
+		if len(blockers) < blockersMax && d.isMovable(h.head) {
+			blockers = append(blockers, *d.describe(h.place, h.offset))
+		}
+	}
+	return blockers
+}
+
+// Blocks reports whether the diagnosis of a group now has a message among its blockers.
+func (m *Monitor) Blocks(group, topic string, queue int32, offset int64) bool {
+	wanted := diagnosis.Message{Topic: topic, Queue: queue, Offset: offset}
+	for _, g := range m.observe(func(name, _ string) bool { return name != group }) {
+		for _, f := range m.examine(g, false).Findings {
+			if slices.Contains(f.Blockers, wanted) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 func (d *examination) skipAdvice(h head) string {
 	if h.lite != "" {
 		return fmt.Sprintf(`let it become a dead letter sooner with "peregrine group update %s --retries 1", `+
 			`restart that member so that it learns the limit, and set the limit back afterwards`, shell.Word(d.Name()))
 	}
-	return fmt.Sprintf(`skip the message with "peregrine group seek %s %s --broker %s --queue %d --to %d"`,
+	skip := fmt.Sprintf(`skip the message with "peregrine group seek %s %s --broker %s --queue %d --to %d"`,
 		shell.Word(d.Name()), shell.Word(h.topic), shell.Word(d.broker), h.id, h.offset+1)
+	if !d.isMovable(h) {
+		return skip
+	}
+	return fmt.Sprintf(`move the blocking messages to the dead letters with "peregrine group unblock %s", or %s`,
+		shell.Word(d.Name()), skip)
 }

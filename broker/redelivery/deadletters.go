@@ -3,10 +3,29 @@ package redelivery
 import (
 	"strings"
 
+	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/topics"
+	"peregrine/internal/account"
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
 )
+
+// StoreBlocker stores v, which blocks an ordered queue of a group, as a dead letter of that group.
+// It returns when a send would be acknowledged. by pays for it.
+func (s *Service) StoreBlocker(by account.ID, group *groups.Group, v *message.View) error {
+	c := &copying{by: by, group: group, source: string(topics.SourceOf(v)), route: asDeadLetter, v: v,
+		cause: "an operator has moved it, because it blocked an ordered queue"}
+	if rejection := s.checkOrigin(c); rejection != nil {
+		return rejection
+	}
+	properties := c.properties()
+	if properties == nil {
+		return invalid("the properties of the message leave no room for the properties of a dead letter; " +
+			`export it, and skip it with "peregrine group seek"`)
+	}
+	return s.store(c, properties, true)
+}
 
 // DeadLetters lists for retention the dead letters that are younger than deadLetterLife and that
 // have not been handled: no operator has redriven or skipped them, and no group has consumed them

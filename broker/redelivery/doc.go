@@ -18,7 +18,7 @@
 //	move.go       retries that no member reads
 //	members.go    members with different filters
 //	skip.go       skipping and counting retries
-//	deadletters.go  keeping unhandled dead letters when their log file goes
+//	deadletters.go  letters for blocking messages; keeping letters when their log file goes
 package redelivery
 
 import (

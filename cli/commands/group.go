@@ -51,7 +51,7 @@ func (a *app) groupCommand() *cobra.Command {
 	updated.addFlags(update.Flags())
 	update.MarkFlagsOneRequired("retries", "orderly", "paused", "attribute", "topic")
 	return parent("group", "Inspect and manage consumer groups", list, create, update, a.seekCommand(), a.unsubscribeCommand(),
-		a.whyCommand(),
+		a.whyCommand(), a.unblockCommand(),
 		a.command("lag GROUP", "Show how far a group is behind in each queue", a.groupLag),
 		a.command("members GROUP", "List the connected consumers of a group", a.groupMembers),
 		a.stackCommand(),

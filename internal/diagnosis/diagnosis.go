@@ -91,6 +91,9 @@ type Finding struct {
 	Message       *Message       `json:"message,omitempty"`
 	Member        string         `json:"member,omitempty"` // the client id of the one that has Message
 	Subscriptions []Subscription `json:"subscriptions,omitempty"`
+	// Blockers are the messages that "group unblock" can move to the dead letters: the first
+	// message of each blocked ordered queue of Topic.
+	Blockers []Message `json:"blockers,omitempty"`
 	// Seconds is for how long the master has seen the condition, at least.
 	Seconds        int64 `json:"seconds,omitempty"`
 	CatchUpSeconds int64 `json:"catchUpSeconds,omitempty"` // or Never

@@ -351,3 +351,39 @@ func checkAutoscalerQuery(t *testing.T, before, after map[string]int) {
 		t.Errorf("promtool: %v\n%s\n%s", err, out, text)
 	}
 }
+
+// The Remoting clients stop pulling a queue once they hold 1,000 of its messages, so they must
+// learn of the move in another way.
+func TestUnblockLetsRealClientsGoOn(t *testing.T) {
+	interop.PeregrineOnly(t)
+	t.Parallel()
+	values := map[string]string{"peregrine.diagnosisWindowMs": "12000"}
+	broker := interop.StartBroker(t, interop.BrokerConfig{Values: values}, true).(*interop.Peregrine)
+	c := interop.CommandLine{T: t, Namesrv: broker.NameServer(), Addr: broker.Addr()}
+	short := []string{"produce NAME ok fail ok fail ok -q 0"}
+	long := []string{"produce NAME fail -q 0", "produce NAME ok -q 0 -c 1500"}
+	scenes := []stuckScene{
+		{group: "fifo", members: "orderly:*", steps: short},
+		{group: "fifo-full", members: "orderly:*", steps: long},
+		{group: "go-fifo", members: "orderly:*", steps: short},
+		{group: "go-fifo-full", members: "orderly:*", steps: long},
+		{group: "sdk-fifo", members: "sdk:*", topic: "--type fifo", flags: "--orderly",
+			steps: []string{"produce NAME fail ok fail ok --sharding-key k"}},
+	}
+	for i := range scenes {
+		scenes[i].cause = diagnosis.BlockedFIFO
+	}
+	startScenes(c, broker, broker.GRPCAddr(), scenes)
+	for _, s := range scenes {
+		t.Run(s.group, func(t *testing.T) {
+			c := interop.CommandLine{T: t, Namesrv: c.Namesrv}
+			interop.Must(t, interop.Retry(time.Minute, func() error {
+				out, errs, _ := c.Try("group unblock --dry-run " + s.group)
+				return interop.Unless(strings.Contains(out, "blocks"), "%s", errs)
+			}))
+			c.OK("group unblock --follow --yes " + s.group)
+			c.Is("dlq list "+s.group, "body", strings.TrimSpace(strings.Repeat("fail ", strings.Count(s.steps[0], "fail"))))
+			c.Becomes("group why "+s.group, "lag", "0")
+		})
+	}
+}

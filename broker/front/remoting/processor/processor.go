@@ -318,6 +318,7 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestRedeliver:                            typed(s.redeliver),
 		wire.RequestUnsubscribeGroup:                     typed(s.unsubscribeGroup),
 		wire.RequestSkipRetries:                          typed(s.skipRetries),
+		wire.RequestUnblockQueue:                         typed(s.unblockQueue),
 		wire.RequestMarkDeadLetter:                       typed(s.markDeadLetter),
 		wire.RequestCloneGroupOffset:                     typed(s.cloneOffset),
 		wire.RequestQueryCorrectionOffset:                typed(s.correctionOffsets),
