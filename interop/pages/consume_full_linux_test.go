@@ -5,6 +5,7 @@ package pages
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/internal/message"
 	"peregrine/interop"
@@ -86,6 +87,36 @@ func TestPageDeadLetters(t *testing.T) {
 
 	h.page("runbooks/dead-letters.md").finish()
 	h.prints("mq0", "peregrine consume %RETRY%billing_orders --template '{{.offset}} {{.body}}'", "0 second\n1 third\n")
+}
+
+func TestPagePoisonMessage(t *testing.T) {
+	t.Parallel()
+	h := newOrdersHost(t, "peregrine.diagnosisWindowMs=2000")
+	h.sh("mq0", "peregrine produce orders hopeless --key order-17; peregrine produce orders repairable --key order-18")
+	c := h.dialBroker("mq0")
+	_, err := interop.CallOK(c, wire.RequestHeartBeat, nil, string(wire.EncodeBody(wire.HeartbeatData{ClientID: "member",
+		ConsumerDataSet: []wire.ConsumerData{{GroupName: "billing", ConsumeType: wire.ConsumePassively, MessageModel: wire.ModelClustering,
+			SubscriptionDataSet: []wire.SubscriptionData{{Topic: "orders", SubString: "*"}}}}})))
+	interop.Must(t, err)
+
+	// The member takes each message in order, and never acknowledges it.
+	popped := make(chan error, 1)
+	go func() {
+		var err error
+		for i := 0; i < 2 && err == nil; i++ {
+			_, err = interop.CallOK(c, wire.RequestPopMessage, &wire.PopMessageRequestHeader{ConsumerGroup: "billing", Topic: "orders",
+				MaxMsgNums: 1, InvisibleTime: 3600_000, PollTime: 25_000, BornTime: time.Now().UnixMilli(), Order: true}, "")
+		}
+		popped <- err
+	}()
+
+	p := h.page("runbooks/poison-message.md")
+	p.runTo("dlq skip")
+	interop.Must(t, <-popped)
+	h.prints("mq0", "peregrine group lag billing", "total lag: 0\n")
+	h.prints("mq0", "peregrine dlq list billing --template '{{.offset}} {{.body}}'", "0 hopeless\n1 repairable\n")
+	p.finish()
+	h.prints("mq0", "peregrine consume %RETRY%billing_orders --template '{{.offset}} {{.body}}'", "0 repairable\n")
 }
 
 func TestPageMissedMessages(t *testing.T) {
