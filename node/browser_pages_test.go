@@ -212,3 +212,36 @@ func TestTheViewIsKeptInBrowser(t *testing.T) {
 		t.Errorf("the download has %d bytes, and differs from the %d that were sent", len(got), len(body))
 	}
 }
+
+func TestTimesAreInTheZoneOfTheBrowserInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.send("orders", 0, "first order", "KEYS", "k")
+	s.awaitIndexed(s)
+	b := browser.Start(t, s.url)
+	b.SetTimeZone("Asia/Shanghai")
+	b.Open("messages?topic=orders", "first order")
+	b.Choose("select", "from")
+	for typed, want := range map[string]string{
+		"2020-01-10 1:32":        "2020-01-09T17:32:00.000Z",
+		"2020-01-10T1:32:05,5":   "2020-01-09T17:32:05.500Z",
+		"2020-01-10":             "2020-01-09T16:00:00.000Z",
+		"2020-01-10T01:32:00Z":   "2020-01-10T01:32:00.000Z",
+		"2020-01-10 01:32+01:00": "2020-01-10T00:32:00.000Z",
+	} {
+		b.Type("[name=from]", typed)
+		b.Click("Find")
+		b.AwaitText("oldest first")
+		testutil.Equal(t, typed, b.Eval(`new URLSearchParams(location.hash).get("from")`), want)
+	}
+
+	// Both ends of the range are the day on which the message was stored.
+	day := b.Eval(`document.querySelector(".item").innerText.match(/\d{4}-\d\d-\d\d/)[0]`)
+	b.Choose("select", "key")
+	b.Type("[name=key]", "k")
+	b.Type("[name=since]", day)
+	b.Type("[name=until]", day)
+	b.Click("Find", "Internal properties", "first order")
+	testutil.Equal(t, "the field To", b.Eval(`document.querySelector("[name=until]").value`), day)
+	b.Look("one-day")
+}

@@ -34,17 +34,29 @@ export function time(ms) {
 
 export const moment = ms => time(ms).slice(0, 19);
 
-// position adds the browser's time zone to a date, since the server may be in another. It leaves
+// datePattern must match every date that the server accepts. The server would read a date that
+// position leaves alone in its own time zone.
+const datePattern = /^(\d{4}-\d\d-\d\d)(?:[ T](\d\d?)(:\d\d(?::\d\d(?:[.,]\d+)?)?)(Z|[+-]\d\d:\d\d)?)?$/;
+const endOfDay = "23:59:59.999";
+
+// position adds the browser's time zone to a date, since the server may be in another. A date
+// without a time is the start of that day, or with isEnd its last millisecond. position leaves
 // offsets and durations alone. It also leaves a day that its month lacks, so that the server refuses
 // it; JavaScript would take 31 February for 3 March.
-export function position(text) {
-  const date = new Date(text.length === 10 ? `${text}T00:00` : text.replace(" ", "T"));
-  const isDay = /^\d{4}-\d\d-\d\d/.test(text) && new Date(text.slice(0, 10)).getUTCDate() === Number(text.slice(8, 10));
-  return isDay && !Number.isNaN(date.getTime()) ? date.toISOString() : text;
+export function position(text, isEnd = false) {
+  const [, day, hour, rest, zone = ""] = datePattern.exec(text) ?? [];
+  if (!day || new Date(day).getUTCDate() !== Number(day.slice(8))) return text;
+  const timeOfDay = hour ? hour.padStart(2, "0") + rest.replace(",", ".") : isEnd ? endOfDay : "00:00";
+  const date = new Date(`${day}T${timeOfDay}${zone}`);
+  return Number.isNaN(date.getTime()) ? text : date.toISOString();
 }
 
 // typed undoes position, so that a form shows a time as the user has entered it.
-export const typed = text => (/^\d{4}-.*Z$/.test(text) && Date.parse(text) ? time(Date.parse(text)).replace(/(:00)?\.000$/, "") : text);
+export function typed(text, isEnd = false) {
+  if (!/^\d{4}-.*Z$/.test(text) || !Date.parse(text)) return text;
+  const local = time(Date.parse(text));
+  return isEnd && local.endsWith(endOfDay) ? local.slice(0, 10) : local.replace(/(:00)?\.000$/, "");
+}
 
 // indented returns a JSON object or array with one value on each line, or else null. It changes only
 // white space, because parsing would round large numbers and drop repeated keys.

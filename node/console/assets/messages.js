@@ -12,6 +12,9 @@ const fields = pairs => el("dl", pairs.flatMap(([name, value]) => [el("dt", name
 const property = (m, wanted) => m.internal.find(([name]) => name === wanted)?.[1];
 const counted = n => (n === 1 ? "1 message" : `${format.count(n)} messages`);
 
+const withTimeZone = query =>
+  ({...query, from: format.position(query.from), since: format.position(query.since), until: format.position(query.until, true)});
+
 function history(m) {
   const part = list({
     title: "History", resource: "history", transient: true, key: () => "", empty: "No group consumes this topic.",
@@ -158,7 +161,7 @@ function tail(query) {
 }
 
 function searchForm(query, again) {
-  const valueOf = name => (["from", "since", "until"].includes(name) ? format.typed(query[name]) : query[name]) ?? "";
+  const valueOf = name => (["from", "since", "until"].includes(name) ? format.typed(query[name], name === "until") : query[name]) ?? "";
   const input = (label, name, placeholder, selector) => field(label, name, {placeholder, value: valueOf(name)}, selector);
   const filters = [input("Body contains", "text", "in any case", "label.wide"), input("Tag", "tag", "paid || shipped", "label.short"), input("or SQL92", "sql", "region = 'eu'", "label.wide"),
     input("Broker", "broker", "all", "label.short"), input("Queue", "queue", "all", "label.tiny")];
@@ -185,17 +188,17 @@ function searchForm(query, again) {
   form.onsubmit = event => {
     event.preventDefault();
     const entered = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim()]));
-    if (way.value === "from") entered.from = format.position(entered.from || "beginning");
-    if (way.value === "key") Object.assign(entered, {since: format.position(entered.since), until: format.position(entered.until)});
+    if (way.value === "from") entered.from ||= "beginning";
     if (way.value === "tail") entered.tail = true;
-    const target = address("messages", entered);
+    const target = address("messages", withTimeZone(entered));
     if (target === location.hash) again();
     else location.hash = target;
   };
   return el("section.card", form);
 }
 
-export function messages(query) {
+export function messages(params) {
+  const query = withTimeZone(params); // the user may have typed a time into the address
   const title = el("div.title", el("h1", "Messages"), sendButton(query.topic));
   if (query.tail) return [title, searchForm(query, () => {}), tail(query)];
   const show = text => output.replaceChildren(el("section.card", el("p.note", text)));
