@@ -190,6 +190,10 @@ func TestTheViewIsKeptInBrowser(t *testing.T) {
 	testutil.Equal(t, "the typed time", b.Eval(`document.querySelector("[name=from]").value`), "2020-01-31 08:00")
 	turn("Newer", "order 20")
 	turn("Older", "order 00")
+	turn("Newer", "order 20")
+	testutil.Equal(t, "the time on a later page", b.Eval(`document.querySelector("[name=from]").value`), "2020-01-31 08:00")
+	b.Look("later-page")
+	b.Click("Find", "order 00", "oldest first")
 
 	b.Click("Send a message")
 	b.Type("dialog [name=topic]", "ordres")

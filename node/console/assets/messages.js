@@ -102,13 +102,15 @@ let pressed; // the label of the button that has turned the page, whose successo
 
 async function results(query) {
   try {
-    const found = await api("messages", query), isSearch = !query.id && !query.key;
+    // The address keeps the start of the search for the form, but only the first page begins there.
+    const from = query.before || query.after ? null : query.from;
+    const found = await api("messages", {...query, from}), isSearch = !query.id && !query.key;
     // A page comes in the direction in which it was read, but is shown in the order of the first page.
-    const forwards = Boolean(query.from || query.after), oldestFirst = Boolean(query.from || query.oldestFirst);
+    const forwards = Boolean(from || query.after), oldestFirst = Boolean(query.from);
     if (isSearch && forwards !== oldestFirst) found.items.reverse();
     const turn = (text, exists, bound) => set(pageButton(text, () => {
       pressed = text;
-      location.hash = address("messages", {...query, from: null, before: null, after: null, oldestFirst: oldestFirst || null, ...bound});
+      location.hash = address("messages", {...query, before: null, after: null, ...bound});
     }), {ariaDisabled: !exists});
     return card(counted(found.items.length),
       [
