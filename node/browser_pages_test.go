@@ -249,3 +249,18 @@ func TestTimesAreInTheZoneOfTheBrowserInBrowser(t *testing.T) {
 	testutil.Equal(t, "the field To", b.Eval(`document.querySelector("[name=until]").value`), day)
 	b.Look("one-day")
 }
+
+func TestAttributesAreTrimmedInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, "peregrine.dev=true")
+	s.createTopics("orders")
+	s.change("update-topic", `{"topic":"orders","attributes":"reserve.time=48","confirmed":true}`, 200, "updated")
+	b := browser.Start(t, s.url)
+	b.Open("topics?name=orders", "reserve.time=48")
+	b.Click("Edit the topic", "Queues on each broker")
+	// The page must not take the name with its space for another attribute, and remove this one.
+	b.Type("dialog [name=attributes]", "reserve.time = 24")
+	b.Click("Continue", "This will change topic orders: reserve.time = 24, and so")
+	b.Look("trimmed")
+	b.Click("Confirm", "Done.", "reserve.time=24")
+}

@@ -120,3 +120,14 @@ func TestConsoleSearchesInBodies(t *testing.T) {
 		}
 	}
 }
+
+func TestConsoleTrimsPropertiesAndAttributes(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, "peregrine.dev=true")
+	s.createTopics("T")
+	s.change("send", `{"topic":"T","body":"x","properties":" a = b c \r\n \nd=e = f","confirmed":true}`, 200, "broker-a")
+	s.awaitAPI("messages?topic=T", "properties", "[[a b c] [d e = f]]")
+	s.change("send", `{"topic":"T","body":"x","properties":" = b"}`, 400, "expected KEY=VALUE")
+	s.change("update-topic", `{"topic":"T","attributes":"reserve.time = 48 ","confirmed":true}`, 200, "updated")
+	s.awaitAPI("settings?topic=T", "attributes", "map[reserve.time:48]")
+}

@@ -88,7 +88,7 @@ func (r *changeRun) send(ctx context.Context) error {
 		return invalid("invalid delay %.40q: expected a duration such as 90s", r.Delay)
 	}
 	producer, err := r.session.NewProducer(r.Topic, admin.ProduceOptions{Tag: r.Tag, Keys: strings.Fields(r.Keys),
-		Properties: lines(r.Properties), Delay: delay, ShardingKey: r.ShardingKey, Queue: admin.AllQueues})
+		Properties: pairs(r.Properties), Delay: delay, ShardingKey: r.ShardingKey, Queue: admin.AllQueues})
 	if err != nil {
 		return err
 	}

@@ -71,14 +71,22 @@ func LiteTopics(r *Request) (any, error) {
 	return pageOf(r, liteTopicsView.gather(r), nil), nil
 }
 
-// lines returns those of a text field that are not empty.
-func lines(text string) []string {
-	return strings.FieldsFunc(text, func(c rune) bool { return c == '\n' })
+// pairs returns the lines of a text field that are not blank, each of which should be NAME=VALUE.
+// It trims names and values, because the pages would not show a space that was typed around them.
+func pairs(text string) (list []string) {
+	for line := range strings.Lines(text) {
+		if name, value, isPair := strings.Cut(line, "="); isPair {
+			list = append(list, strings.TrimSpace(name)+"="+strings.TrimSpace(value))
+		} else if line = strings.TrimSpace(line); line != "" {
+			list = append(list, line) // package admin rejects it
+		}
+	}
+	return list
 }
 
 // topicOptions returns the settings in the fields of a change.
 func (r *changeRun) topicOptions() (admin.TopicOptions, error) {
-	o := admin.TopicOptions{Kind: r.Type, Perm: r.Perm, Attributes: lines(r.Attributes)}
+	o := admin.TopicOptions{Kind: r.Type, Perm: r.Perm, Attributes: pairs(r.Attributes)}
 	if r.Queues == "" {
 		return o, nil
 	}
@@ -97,7 +105,7 @@ func (r *changeRun) edits(fields ...string) (list []string) {
 			list = append(list, fmt.Sprintf("%s = %.40s", fields[i], fields[i+1]))
 		}
 	}
-	for _, line := range lines(r.Attributes) {
+	for _, line := range pairs(r.Attributes) {
 		key, value, _ := strings.Cut(line, "=")
 		list = append(list, fmt.Sprintf("%.100s = %.100s", key, cmp.Or(value, "(none)")))
 	}
@@ -159,7 +167,7 @@ func (r *changeRun) deleteTopic(ctx context.Context) error {
 }
 
 func (r *changeRun) updateGroup(ctx context.Context) error {
-	attributes, err := admin.AttributeChanges(lines(r.Attributes))
+	attributes, err := admin.AttributeChanges(pairs(r.Attributes))
 	if err = cmp.Or(r.addSubject("group", r.Group), err); err != nil {
 		return err
 	}

@@ -102,7 +102,7 @@ const attributeLines = attributes => lines("Attributes", "attributes", {rows: 3,
 // attributeChanges returns the lines that turn one text into another. "name=" removes an attribute.
 function attributeChanges(before, after) {
   const [old, fresh] = [before, after].map(text => text.split("\n").map(line => line.trim()).filter(Boolean));
-  const nameOf = line => line.split("=")[0];
+  const nameOf = line => line.split("=")[0].trim();
   const removed = old.map(nameOf).filter(name => !fresh.some(line => nameOf(line) === name));
   return [...fresh.filter(line => !old.includes(line)), ...removed.map(name => `${name}=`)].join("\n");
 }
