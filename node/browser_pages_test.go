@@ -264,3 +264,24 @@ func TestAttributesAreTrimmedInBrowser(t *testing.T) {
 	b.Look("trimmed")
 	b.Click("Confirm", "Done.", "reserve.time=24")
 }
+
+func TestABrokerThatIsDownInBrowser(t *testing.T) {
+	t.Parallel()
+	a := startServer(t)
+	b := browser.Start(t, a.url)
+	t.Run("while broker-b runs", func(t *testing.T) {
+		other := startServer(t, "peregrine.namesrvListen=off", "namesrvAddr="+a.nameServer, "brokerName=broker-b", "peregrine.graceMs=0")
+		for _, s := range []*testServer{a, other} {
+			s.send("orders", 0, "m")
+			s.createGroup("billing")
+			s.commit("billing", "orders", 0, 0)
+		}
+		b.Open("overview")
+		b.Await(`/Consumer lag\s+2\s+1 group, all brokers/.test(document.body.innerText)`)
+	})
+	b.Open("overview")
+	b.Await(`/Consumer lag\s+1\s+1 group, without broker-b/.test(document.body.innerText)`)
+	b.Look("lag-without-broker")
+	b.Open("groups?name=billing", "the charts lack broker-b for the whole hour")
+	b.Look("chart-without-broker")
+}

@@ -176,6 +176,7 @@ func TestConsoleShowsAllBrokers(t *testing.T) {
 	a.do(conn, client.Request{Code: wire.RequestRegisterBroker, Header: wire.RegisterBrokerRequestHeader{BrokerName: "broker-c",
 		BrokerAddr: "127.0.0.1:1", ClusterName: "DefaultCluster"}})
 	a.awaitAPI("topics", "total notes", "1 [broker-c is missing: cannot connect to broker broker-c at 127.0.0.1:1: connection refused]")
+	a.awaitAPI("groups", "missing lag", "[broker-c] 75")
 }
 
 func TestConsoleMergesTheDiagnosesOfAllBrokers(t *testing.T) {
@@ -208,10 +209,14 @@ func TestConsoleKeepsANodeWithoutAControllerAsDown(t *testing.T) {
 		b := startServer(t, "peregrine.namesrvListen=off", "namesrvAddr="+a.nameServer, "brokerName=broker-b", "peregrine.graceMs=0")
 		b.awaitAPI("brokers", "broker down", "broker-a false, broker-b false")
 		a.awaitAPI("brokers", "broker down", "broker-a false, broker-b false")
+		b.createTopics("onlyOnB")
 	})
 	a.awaitAPI("brokers", "broker down", "broker-a false, broker-b true")
 	a.awaitAs("", "cluster", `"down":true,"lastSeen":1`)
 	a.awaitAPI("cluster", "controllers nameServers elections", "[] [map[addr:"+a.nameServer+" state:up]] []")
+	a.awaitAPI("groups", "missing", "[broker-b]")
+	a.awaitAs("", "trend", "the charts lack broker-b for the whole hour")
+	a.awaitAs("", "settings?topic=onlyOnB", "each broker that is down: broker-b")
 
 	// A console that has never seen it learns its name from the name server.
 	late := a.startBeside("brokerName=broker-c")

@@ -37,10 +37,13 @@ func Trend(r *Request) (any, error) {
 			r.note("%s is missing: it has just started, or its HTTP port is off", p.Broker)
 		}
 	}
+	if missing := r.missingBrokers(); len(missing) > 0 {
+		r.note("the charts lack %s for the whole hour, because each broker keeps its own history", strings.Join(missing, ", "))
+	}
 	return struct {
 		Points []point  `json:"points"`
 		Notes  []string `json:"notes,omitempty"`
-	}{addUp(parts), r.notes}, nil
+	}{addUp(parts), r.allNotes()}, nil
 }
 
 // addUp returns the sums for the times that all brokers have, apart from those that have none. A

@@ -113,7 +113,8 @@ func (v view[T]) gather(r *Request) (all []T) {
 	eachOf(masters, func(i int, node admin.Node) {
 		p, err := v.of(r, node)
 		problem := "%s is missing: %v"
-		if err != nil && node.Broker == r.self.Broker && node.Addr != r.self.Addr {
+		standsIn := err != nil && node.Broker == r.self.Broker && node.Addr != r.self.Addr
+		if standsIn {
 			p, _ = v.of(r, r.self)
 			problem = "%s is shown as this replica knows it, which may be outdated, because its master cannot be asked: %v"
 		}
@@ -121,6 +122,9 @@ func (v view[T]) gather(r *Request) (all []T) {
 		defer mu.Unlock()
 		if err != nil {
 			r.note(problem, node.Broker, err)
+		}
+		if err != nil && !standsIn {
+			r.failed = append(r.failed, node.Broker)
 		}
 		if p.Problem != "" {
 			r.note("%s: %.400s", node.Broker, p.Problem)

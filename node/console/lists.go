@@ -132,7 +132,8 @@ func pageOfOne[T any](r *Request, kind string, v view[T]) (*page[T], error) {
 		return nil, err
 	}
 	all := v.gather(r)
-	if len(all)+len(r.notes) == 0 {
+	// A broker name that is down may be the only one that has the topic or the group.
+	if len(all)+len(r.notes) == 0 && len(r.missingBrokers()) == 0 {
 		return nil, notFound("there is no %s %.255q", kind, r.query.Get(kind))
 	}
 	return pageOf(r, all, nil), nil
@@ -299,8 +300,9 @@ func Groups(r *Request) (any, error) {
 	})
 	return struct {
 		*page[group]
-		Lag int64 `json:"lag"` // of all pages
-	}{result, lag}, nil
+		Lag     int64    `json:"lag"`               // of all pages
+		Missing []string `json:"missing,omitempty"` // the broker names that Lag lacks
+	}{result, lag, r.missingBrokers()}, nil
 }
 
 type subscription struct {

@@ -35,6 +35,7 @@ type Request struct {
 	session *admin.Session
 
 	notes   []string
+	failed  []string // the broker names that have not given their part of a list
 	leftOut int
 	err     error // of the first invalid or forbidden parameter; it replaces the result
 }
@@ -84,6 +85,20 @@ func (r *Request) sessionNotes() []string {
 		notes[i] = withoutFlags(output.Printable(note))
 	}
 	return notes
+}
+
+// allNotes returns the notes of the request and of its session. Only the session knows of a broker
+// name that has left the name servers.
+func (r *Request) allNotes() []string { return slices.Concat(r.notes, r.sessionNotes()) }
+
+// missingBrokers returns, sorted, the broker names that the list which was gathered lacks.
+func (r *Request) missingBrokers() []string {
+	var view admin.View
+	// Without a warning no broker name is down, and the name servers need not be asked again.
+	if len(r.session.Notes()) > 0 {
+		view, _ = r.session.NameServerView(r.Context()) // Request.nodes has reported the error
+	}
+	return slices.Sorted(slices.Values(slices.Concat(r.failed, view.Absent())))
 }
 
 // flagAdvice matches a clause, other than the first, that names a flag.
@@ -162,5 +177,5 @@ func pageOf[T any](r *Request, all []T, keys map[string]func(T) int64) *page[T] 
 	from := min(int(r.number("offset", 0, math.MaxInt32)), len(all))
 	to := min(from+int(r.number("limit", itemsDefault, itemsMax)), len(all))
 	return &page[T]{Time: time.Now().UnixMilli(), Total: len(all), Offset: from, Items: append([]T{}, all[from:to]...),
-		LeftOut: r.leftOut, Notes: append(r.notes, r.sessionNotes()...)}
+		LeftOut: r.leftOut, Notes: r.allNotes()}
 }

@@ -56,10 +56,12 @@ export function overview({node}, broker) {
     const now = broker.latest;
     if (!now) return;
     const last = broker.samples.findLast(s => now.time - s.time < sampleGap) ?? {};
+    const gap = groups?.missing ? `without ${groups.missing.join(", ")}` : (groups?.notes || groups?.leftOut) && "may be incomplete";
     patch(tiles, [
       tile("Messages in", flow(last.in), `${flow(last.bytes, format.bytes)} of bodies`),
       tile("Messages out", flow(last.out), `${format.compact(now.messagesOut)} since the start`),
-      tile("Consumer lag", format.compact(groups?.lag), `${format.count(groups?.total)} ${groups?.total === 1 ? "group" : "groups"}, all brokers`),
+      tile("Consumer lag", format.compact(groups?.lag),
+        `${format.count(groups?.total)} ${groups?.total === 1 ? "group" : "groups"}, ${gap || "all brokers"}`, gap),
       tile("Rejected sends", flow(last.rejected), `${format.compact(now.rejected)} since the start`, last.rejected > 0),
       tile("Connections", format.count(now.remotingConnections + now.grpcConnections),
         `${now.remotingConnections} Remoting, ${now.grpcConnections} gRPC`),
