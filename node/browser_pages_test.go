@@ -278,7 +278,12 @@ func TestABrokerThatIsDownInBrowser(t *testing.T) {
 		}
 		b.Open("overview")
 		b.Await(`/Consumer lag\s+2\s+1 group, all brokers/.test(document.body.innerText)`)
+		b.Open("brokers")
+		b.Click(other.addr, "DefaultCluster / broker-b")
 	})
+	b.AwaitTextIn("#problem", "Not updating: node 127.0.0.1:", "of broker-b is down. This page shows the state of 20")
+	b.Look("node-down")
+	b.Reload("of broker-b is down.")
 	b.Open("overview")
 	b.Await(`/Consumer lag\s+1\s+1 group, without broker-b/.test(document.body.innerText)`)
 	b.Look("lag-without-broker")

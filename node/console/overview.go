@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"fmt"
 	"math"
 	"slices"
 	"strconv"
@@ -128,7 +129,7 @@ func Overview(r *Request) (any, error) {
 		nodes := r.nodes()
 		at := slices.IndexFunc(nodes, func(n admin.Node) bool { return n.Addr == addr })
 		if at < 0 {
-			return nil, notFound("no node is registered at %.255q", addr)
+			return nil, r.unregistered(addr)
 		}
 		node = nodes[at]
 	}
@@ -146,6 +147,19 @@ func Overview(r *Request) (any, error) {
 		ReadOnly string `json:"readOnly"` // why changes are refused, or ""
 		Tenant   bool   `json:"tenant"`   // the user sees only its own topics and groups
 	}{state, r.user, readOnly, !r.rights.cluster}, err
+}
+
+// unregistered returns the error for an address that no name server lists. A node leaves that list
+// as soon as it dies, so the address may well be right.
+func (r *Request) unregistered(addr string) error {
+	if r.rights.cluster {
+		for _, node := range r.listNodes().Replicas {
+			if node.Addr == addr && node.Down {
+				return fmt.Errorf("node %s of %s is down", addr, node.Broker)
+			}
+		}
+	}
+	return notFound("no node is registered at %.255q", addr)
 }
 
 // preferMaster replaces the overview of a slave, which counts no messages, by that of its master.
