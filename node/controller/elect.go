@@ -47,7 +47,7 @@ func (c *Controller) supervise(ctx context.Context) {
 				continue
 			}
 			if cmd, err := c.plan(name, g, v, 0); err == nil {
-				elections.Go(func() { c.elect(cmd) })
+				elections.Go(func() { c.electWithMajority(cmd) })
 			}
 		}
 		// Without this wait, the next round would propose the same elections again.
@@ -110,6 +110,16 @@ func (c *Controller) plan(name string, g *group, v view, designated int64) (*com
 // unclean election also choose among replicas outside the set.
 func (g *group) withoutLearners(ids []int64) []int64 {
 	return slices.DeleteFunc(slices.Clone(ids), func(id int64) bool { return g.Replicas[id].Learner })
+}
+
+// electWithMajority holds an election only if a majority of the controllers responds. The master's
+// machine may have had the controller that made the majority. The command would then stay in this
+// controller's log and take effect when that controller returns, perhaps hours later, with the time
+// of the failure as the time of the election. Unlike barrier, the check needs no write to a disk.
+func (c *Controller) electWithMajority(cmd *command) {
+	if c.commit((*raft.Raft).VerifyLeader) == nil {
+		c.elect(cmd)
+	}
 }
 
 func (c *Controller) elect(cmd *command) result {

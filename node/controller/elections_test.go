@@ -5,6 +5,7 @@ import (
 	"io"
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/broker/replica/replicas"
 	"peregrine/internal/testutil"
@@ -48,6 +49,30 @@ func TestElectionsAreListedWithTheirCauses(t *testing.T) {
 	if len(cluster.Controllers) != 1 || !cluster.Controllers[0].IsLeader {
 		t.Errorf("%+v", cluster.Controllers)
 	}
+}
+
+// The leader outlives the other controllers, and learns of the master's death before it steps down.
+func TestAnElectionThatAwaitsAMajorityHasItsOwnTime(t *testing.T) {
+	t.Parallel()
+	testutil.InVirtualTime(t, func(t *testing.T) {
+		k := startCluster(t, 3)
+		first, second := k.startBroker(10), k.startBroker(10)
+		first.alter(1, 2)
+		k.awaitHeard(2)
+		leader, _, _ := k.settledRoles()
+		k.stop((leader + 1) % 3)
+		k.stop((leader + 2) % 3)
+		first.Stop()
+		time.Sleep(30 * time.Second)
+
+		returned := time.Now().UnixMilli()
+		k.start((leader + 1) % 3)
+		second.awaitMaster(2)
+		all := k.nodes[k.leader()].state.get("a").Elections
+		if early := returned - all[len(all)-1].Time; early > 0 {
+			t.Errorf("the election is dated %d ms before the controllers had a majority: %+v", early, all)
+		}
+	})
 }
 
 func TestCausesOfElections(t *testing.T) {
