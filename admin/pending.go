@@ -46,7 +46,7 @@ func (c *Client) Pending(ctx context.Context, code wire.RequestCode, h wire.List
 }
 
 // FindPending returns the pending messages of a topic that have an id or a key, up to count of each
-// kind and broker. It only warns if it has found none and could not look at all of them.
+// kind and broker, by their times. It warns if there may be more.
 func (c *Client) FindPending(ctx context.Context, topic, key string, count int32) (found []PendingMessage) {
 	route, err := c.Route(ctx, topic)
 	if err != nil {
@@ -54,8 +54,18 @@ func (c *Client) FindPending(ctx context.Context, topic, key string, count int32
 	}
 	brokers, isPartial := BrokersOf(route), false
 	for _, code := range []wire.RequestCode{wire.RequestListTimers, wire.RequestListTransactions} {
-		h := wire.ListPendingRequestHeader{Topic: topic, MaxNum: count, Key: key, Delayed: true}
+		h := wire.ListPendingRequestHeader{Topic: topic, MaxNum: min(count, wire.PendingMax), Key: key, Delayed: true}
 		lists, err := askEach[wire.PendingList](ctx, c, brokers, code, h)
+		// Ask for more only where that is needed, because an older broker refuses a larger count.
+		for i, list := range lists {
+			if list.More && len(list.Messages) == wire.PendingMax && count > wire.PendingMax {
+				h.MaxNum = count
+				var longer wire.PendingList
+				if c.Get(ctx, brokers[i], code, h, &longer) == nil {
+					lists[i] = longer
+				}
+			}
+		}
 		isPartial = isPartial || err != nil
 		for i, list := range lists {
 			isPartial = isPartial || list.More
@@ -64,7 +74,8 @@ func (c *Client) FindPending(ctx context.Context, topic, key string, count int32
 			}
 		}
 	}
-	if len(found) == 0 && isPartial {
+	slices.SortStableFunc(found, func(a, b PendingMessage) int { return cmp.Compare(a.Time, b.Time) })
+	if isPartial {
 		c.note("not all messages that wait for their time or their transaction could be searched")
 	}
 	return found

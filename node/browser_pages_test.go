@@ -290,3 +290,20 @@ func TestABrokerThatIsDownInBrowser(t *testing.T) {
 	b.Open("groups?name=billing", "the charts lack broker-b for the whole hour")
 	b.Look("chart-without-broker")
 }
+
+func TestWaitingMessagesInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.send("orders", 0, "first order", "KEYS", "k")
+	for i := range 600 {
+		s.send("orders", 0, "m", "UNIQ_KEY", fmt.Sprintf("EARLY%03d", i), "KEYS", "k", "TIMER_DELAY_SEC", "3600")
+	}
+	s.send("orders", 0, "m", "UNIQ_KEY", "MINE", "KEYS", "order-7", "TIMER_DELAY_SEC", "7200")
+	testutil.Eventually(t, "the last timer", func() bool { return s.search("topic=orders&key=order-7").Waiting.Total == 1 })
+	s.awaitIndexed(s)
+	b := browser.Start(t, s.url)
+	b.Open("messages?topic=orders&key=k", "first order", "600 messages waiting", "EARLY019")
+	b.Click("Later", "21–40", "EARLY039")
+	b.Look("waiting")
+	b.Click("Earlier", "1–20", "EARLY000")
+}

@@ -92,7 +92,10 @@ func (s *testServer) startBeside(settings ...string) *testServer {
 
 type searchPage struct {
 	Items   []struct{ Text string }
-	Waiting []admin.PendingMessage
+	Waiting struct {
+		Total int
+		Items []admin.PendingMessage
+	}
 	admin.SearchResult
 }
 

@@ -260,13 +260,42 @@ func TestConsoleFindsPendingMessages(t *testing.T) {
 		"key=both": "TIMER LATE", "key=bo": ""} {
 		testutil.Eventually(t, query, func() bool {
 			var ids []string
-			for _, m := range s.search("topic=T&" + query).Waiting {
+			for _, m := range s.search("topic=T&" + query).Waiting.Items {
 				ids = append(ids, m.ID)
 			}
 			return strings.Join(ids, " ") == want
 		})
 	}
 	testutil.Contains(t, "an unknown id", s.api("messages?topic=T&id=NONE", "items"), "404 topic T has no message")
+}
+
+func TestConsolePagesThroughTheWaitingMessagesOfAKey(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	const timers, total = wire.PendingMax + 100, wire.PendingMax + 102
+	s.send("T", 0, "stored", "KEYS", "k")
+	for i := range timers {
+		s.send("T", 0, "m", "UNIQ_KEY", fmt.Sprint("TIMER", i), "KEYS", "k", "TIMER_DELAY_SEC", "7200")
+	}
+	s.send("T", 0, "m", "UNIQ_KEY", "LATE", "KEYS", "k", "DELAY", "18")
+	s.send("T", 0, "m", "UNIQ_KEY", "SOON", "KEYS", "k", "DELAY", "17")
+	testutil.Eventually(t, "the stored message and all waiting messages", func() bool {
+		page := s.search("topic=T&key=k")
+		return len(page.Items) == 1 && page.Waiting.Total == total
+	})
+	ids := map[string]bool{}
+	for offset := 0; offset < total; offset += 500 {
+		for _, m := range s.search(fmt.Sprint("topic=T&key=k&limit=500&offset=", offset)).Waiting.Items {
+			ids[m.ID] = true
+		}
+	}
+	testutil.Equal(t, "the different messages on all pages", len(ids), total)
+
+	// All were sent in the last hour, and none is due in the next half hour.
+	soon := time.Now().Add(30 * time.Minute).UTC().Format(time.RFC3339)
+	for bounds, want := range map[string]int{"since=1h&until=" + soon: total, "until=1h": 0, "since=" + soon: 0} {
+		testutil.Equal(t, bounds, s.search("topic=T&key=k&"+bounds).Waiting.Total, want)
+	}
 }
 
 func TestATailOutlastsItsTopic(t *testing.T) {

@@ -27,13 +27,14 @@ type ConsoleViewRequestHeader struct {
 	Query string `wire:"query,omitempty"` // as in a URL
 }
 
-// PendingMax is the most messages in a PendingList.
-const PendingMax = 1000
+// PendingMax is the most messages in a PendingList, and PendingWithKeyMax the most if the request
+// has a key. Releases up to 0.7.0 accept only PendingMax.
+const PendingMax, PendingWithKeyMax = 1000, 10_000
 
 // ListPendingRequestHeader is the header of LIST_TIMERS and LIST_TRANSACTIONS.
 type ListPendingRequestHeader struct {
 	Topic  string `wire:"topic,omitempty"` // without it, all topics on which the user has Get
-	MaxNum int32  `wire:"maxNum,required"` // from 1 to PendingMax
+	MaxNum int32  `wire:"maxNum,required"` // from 1 to PendingMax or PendingWithKeyMax
 	Key    string `wire:"key,omitempty"`   // only the messages with this id or key
 	// Delayed makes a list of timers include the messages that have a delay level.
 	Delayed bool `wire:"delayed,omitempty"`
@@ -78,6 +79,9 @@ type PendingMessage struct {
 	Time          int64  `json:"time"`
 	ProducerGroup string `json:"producerGroup,omitempty"` // of a transaction
 	Level         int32  `json:"level,omitempty"`         // of a delayed message
+	// Stored is when the broker stored a timer or a delayed message, in Unix milliseconds. A timer
+	// has it only if the request has a key, because its record is not read otherwise.
+	Stored int64 `json:"stored,omitempty"`
 }
 
 // Wants reports whether a message with these properties has l.Key, if that is set.

@@ -46,6 +46,7 @@ func (s *Service) List(count int, key string, match func(topic []byte) bool, dea
 			return false
 		}
 		list.Messages[len(list.Messages)-1].Level = int32(v.QueueID) + 1
+		list.Messages[len(list.Messages)-1].Stored = int64(v.StoreTimestamp)
 		listed[v.QueueID]++
 		return true
 	})

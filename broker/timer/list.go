@@ -104,7 +104,8 @@ func (s *Service) list(l *listing, list wire.PendingList, count int, match func(
 		if !isPending || !match(k.topic()) || s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
 			continue
 		}
-		if !wants(&list, record) {
+		var v message.View
+		if !wants(&list, record, &v) {
 			continue
 		}
 		if list.ByID {
@@ -114,15 +115,16 @@ func (s *Service) list(l *listing, list wire.PendingList, count int, match func(
 		if !list.Add(count, k.topic(), id, nil, int64(k.due())) {
 			break
 		}
+		list.Messages[len(list.Messages)-1].Stored = int64(v.StoreTimestamp)
 	}
 	list.More = true
 	return list, nil
 }
 
-// wants reports whether a timer has the key of list. record is valid only if list has a key.
-func wants(list *wire.PendingList, record []byte) bool {
-	var v message.View
-	return list.Key == "" || (message.ParseView(record, &v) == nil && list.Wants(v.Properties))
+// wants reports whether a timer has the key of list. record is valid only if list has a key,
+// and is then parsed into v.
+func wants(list *wire.PendingList, record []byte, v *message.View) bool {
+	return list.Key == "" || (message.ParseView(record, v) == nil && list.Wants(v.Properties))
 }
 
 // recordOf reads the record of head, which pendingSet.head has returned with r, into dst.

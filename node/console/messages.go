@@ -36,9 +36,9 @@ type storedMessage struct {
 type messages struct {
 	Items []storedMessage `json:"items"`
 	admin.SearchResult
-	// Waiting has the pending messages with the id or the key, if the topic has no such message.
-	Waiting []admin.PendingMessage `json:"waiting,omitempty"`
-	Notes   []string               `json:"notes,omitempty"`
+	// Waiting is a page of the pending messages with the id or the key, or nil if there are none.
+	Waiting *page[admin.PendingMessage] `json:"waiting,omitempty"`
+	Notes   []string                    `json:"notes,omitempty"`
 
 	isWhole bool // the response is one message with its whole body
 	work    int  // bytes read and decompressed
@@ -48,16 +48,35 @@ type messages struct {
 func Messages(r *Request) (any, error) {
 	found := &messages{Items: []storedMessage{}, isWhole: r.query.Get("whole") == "true"}
 	err := found.find(r)
-	topic, key := r.query.Get("topic"), cmp.Or(r.query.Get("id"), r.query.Get("key"))
-	isAbsent := len(found.Items) == 0 && (err == nil || admin.IsMissing(err))
-	if isAbsent && topic != "" && key != "" && r.rights.cluster {
-		found.Waiting = r.session.FindPending(r.Context(), topic, key, messagesMax)
+	if (err == nil || admin.IsMissing(err)) && !found.isWhole {
+		found.Waiting = r.waiting()
 	}
-	if len(found.Waiting) > 0 {
+	if found.Waiting != nil {
 		err = nil
 	}
 	found.Notes = r.sessionNotes()
 	return found, err
+}
+
+// waiting returns a page of the pending messages that a search by id or key selects, or nil.
+func (r *Request) waiting() *page[admin.PendingMessage] {
+	get := r.query.Get
+	q, err := admin.NewKeyQuery(get("topic"), cmp.Or(get("id"), get("key")), get("since"), get("until"))
+	if err != nil || q.Topic == "" || q.Key == "" || !r.rights.cluster {
+		return nil
+	}
+	all := r.session.FindPending(r.Context(), q.Topic, q.Key, wire.PendingWithKeyMax)
+	all = slices.DeleteFunc(all, func(m admin.PendingMessage) bool {
+		// A half message is stored again at each check, so its time is when it was born.
+		stored := cmp.Or(m.Stored, m.Time)
+		return stored < q.BeginTimestamp || stored > q.EndTimestamp
+	})
+	if len(all) == 0 {
+		return nil
+	}
+	result := pageOf(r, all, nil)
+	result.Notes = nil // the response has them already
+	return result
 }
 
 func (m *messages) find(r *Request) (err error) {

@@ -5,6 +5,7 @@ import * as format from "./format.js";
 import {address, api, badge, card, choice, el, field, link, list, muted, pageButton, set} from "./parts.js";
 
 const tailMax = 200; // messages that a live tail keeps
+const waitingPerPage = 20;
 const deadLetterPrefix = "%DLQ%";
 const tones = new Map([["passed", "good"], ["delivered", "blue"], ["sent back", "warn"], ["retry", "warn"], ["dead letter", "bad"], ["redriven", "violet"]]);
 
@@ -95,24 +96,37 @@ function item(m, open = false) {
   return set(node, {open});
 }
 
-const waiting = m => el("p.note", el("span.mono", m.id), ` on ${m.broker} is waiting `,
-  m.producerGroup ? `for the decision of producer group ${m.producerGroup}.` : `until ${format.time(m.time)}.`);
-
 let pressed; // the label of the button that has turned the page, whose successor gets the focus
+
+const turnButton = (text, exists, query) => set(pageButton(text, () => {
+  pressed = text;
+  location.hash = address("messages", query);
+}), {ariaDisabled: !exists});
+
+// waitingCard shows a page of the messages that are not in their topic yet.
+function waitingCard({items, offset, total}, query) {
+  const end = offset + items.length;
+  const row = m => el("p.item.waiting", el("span.mono", m.id), ` on ${m.broker} is waiting `,
+    m.producerGroup ? `for the decision of producer group ${m.producerGroup}.` : `until ${format.time(m.time)}.`);
+  return card(`${counted(total)} waiting`,
+    (offset > 0 || end < total) && [
+      muted(`${format.count(offset + 1)}–${format.count(end)}`),
+      turnButton("Earlier", offset > 0, {...query, offset: Math.max(0, offset - waitingPerPage)}),
+      turnButton("Later", end < total, {...query, offset: end}),
+    ],
+    items.map(row));
+}
 
 async function results(query) {
   try {
     // The address keeps the start of the search for the form, but only the first page begins there.
     const from = query.before || query.after ? null : query.from;
-    const found = await api("messages", {...query, from}), isSearch = !query.id && !query.key;
+    const found = await api("messages", {...query, from, limit: waitingPerPage}), isSearch = !query.id && !query.key;
     // A page comes in the direction in which it was read, but is shown in the order of the first page.
     const forwards = Boolean(from || query.after), oldestFirst = Boolean(query.from);
     if (isSearch && forwards !== oldestFirst) found.items.reverse();
-    const turn = (text, exists, bound) => set(pageButton(text, () => {
-      pressed = text;
-      location.hash = address("messages", {...query, before: null, after: null, ...bound});
-    }), {ariaDisabled: !exists});
-    return card(counted(found.items.length),
+    const turn = (text, exists, bound) => turnButton(text, exists, {...query, before: null, after: null, ...bound});
+    const stored = card(counted(found.items.length),
       [
         found.incomplete && badge(isSearch ? `stopped at a limit; click ${forwards ? "Newer" : "Older"} to continue` : "there may be more", "warn"),
         isSearch && [
@@ -123,8 +137,9 @@ async function results(query) {
       ].flat(),
       found.notes?.map(text => el("p.warning", text)),
       found.items.length > 0 ? found.items.map((m, i) => item(m, i === 0 && Boolean(!isSearch || query.queue)))
-        : found.waiting?.map(waiting) ?? el("p.note", found.incomplete ? "The search is not finished, and has found nothing so far."
-          : "No message was found. One that waits for its time or its transaction is not in its topic yet."));
+        : el("p.note", found.incomplete ? "The search is not finished, and has found nothing so far."
+          : "No message was found in the topic. A message that waits for its time or its transaction is not there yet."));
+    return el("div.stack", stored, found.waiting && waitingCard(found.waiting, query));
   } catch (error) {
     const hasNone = error.status === 404 && query.topic?.startsWith(deadLetterPrefix); // the first letter creates the topic
     return el("section.card", hasNone ? el("p.note", "The group has no dead letters.") : el("p.note.bad", error.message));

@@ -54,8 +54,12 @@ func (s *service) listTransactions(r *Request, h wire.ListPendingRequestHeader) 
 type pendingLister func(count int, key string, match func(topic []byte) bool) (wire.PendingList, error)
 
 func listPending(r *Request, h wire.ListPendingRequestHeader, list pendingLister) wire.Reply {
-	if h.MaxNum < 1 || h.MaxNum > wire.PendingMax {
-		return failure(wire.ResponseInvalidParameter, fmt.Sprintf("maxNum must be from 1 to %d", wire.PendingMax))
+	most := int32(wire.PendingMax)
+	if h.Key != "" {
+		most = wire.PendingWithKeyMax
+	}
+	if h.MaxNum < 1 || h.MaxNum > most {
+		return failure(wire.ResponseInvalidParameter, fmt.Sprintf("maxNum must be from 1 to %d", most))
 	}
 	if h.Topic != "" && !r.Access.MayGet([]byte(h.Topic)) {
 		return failure(wire.ResponseNoPermission, "no permission to list the messages of this topic; that needs Get on the topic")
