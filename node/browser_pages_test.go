@@ -306,4 +306,15 @@ func TestWaitingMessagesInBrowser(t *testing.T) {
 	b.Click("Later", "21–40", "EARLY039")
 	b.Look("waiting")
 	b.Click("Earlier", "1–20", "EARLY000")
+
+	b.Open("pending", "1–10 of 500", "there may be more")
+	for _, wanted := range []string{"order-7", "MINE"} {
+		b.Type("[name=key]", "absent")
+		b.Click("Find", "No timer message or delayed message has this key or id.")
+		b.Type("[name=key]", wanted)
+		b.Click("Find")
+		b.AwaitTextIn("tbody", "MINE")
+		testutil.Equal(t, "the rows for "+wanted, b.Eval(`document.querySelectorAll("tbody tr").length`), "1")
+	}
+	b.Look("pending-search")
 }

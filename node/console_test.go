@@ -256,6 +256,9 @@ func TestConsoleFindsPendingMessages(t *testing.T) {
 	s.beginTransaction("T", "HALF")
 	s.awaitAPI("timers?topic=T&delayed=true", "id level", "SOON 14, TIMER <nil>, LATE 18")
 	s.awaitAPI("timers?topic=T", "id", "TIMER")
+	s.awaitAPI("timers?delayed=true&key=b", "id", "LATE")
+	s.awaitAPI("transactions?key=HALF", "id", "HALF")
+	s.awaitAPI("transactions?key=b", "total", "0")
 	for query, want := range map[string]string{"id=TIMER": "TIMER", "id=LATE": "LATE", "id=HALF": "HALF", "key=a": "TIMER",
 		"key=both": "TIMER LATE", "key=bo": ""} {
 		testutil.Eventually(t, query, func() bool {

@@ -140,7 +140,8 @@ func Transactions(r *Request) (any, error) {
 }
 
 func (r *Request) pending(code wire.RequestCode) (any, error) {
-	h := wire.ListPendingRequestHeader{Topic: r.query.Get("topic"), MaxNum: itemsMax, Delayed: r.query.Get("delayed") == "true"}
+	h := wire.ListPendingRequestHeader{Topic: r.query.Get("topic"), Key: r.query.Get("key"), MaxNum: itemsMax,
+		Delayed: r.query.Get("delayed") == "true"}
 	all, err := r.session.Pending(r.Context(), code, h)
 	return pageOf(r, all, nil), err
 }

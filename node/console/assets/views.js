@@ -4,7 +4,7 @@
 import {access as rights, createTopicButton, deleteTopicButton, editGroupButton, editTopicButton, redriveButton, seekButton, sendButton} from "./changes.js";
 import {diagnosis, problemBadge} from "./diagnosis.js";
 import * as format from "./format.js";
-import {badge, card, chart, el, lagCell, link, list, muted, patch, quiet, table, trend} from "./parts.js";
+import {address, badge, card, chart, el, field, lagCell, link, list, muted, patch, quiet, set, table, trend} from "./parts.js";
 
 const topicLink = name => link(name, "topics", {name});
 const groupLink = name => link(name, "groups", {name});
@@ -202,16 +202,29 @@ export const connections = () => [connectionList({title: "Connected clients", fi
   {title: "Consumer in", cell: c => (c.consumers.length > 0 ? c.consumers.flatMap((name, i) => [i > 0 && ", ", groupLink(name)]) : muted("–"))},
 ])];
 
-export function pending({topic}) {
-  const shared = {params: {topic, limit: 10}, key: m => m.id};
+// pendingForm searches only when it is submitted, because a broker must read its waiting messages to
+// compare their keys.
+function pendingForm(topic, key = "") {
+  const input = field("Key or message id", "key", {value: key, placeholder: "the whole key or id"}, "label.wide");
+  const onsubmit = event => {
+    event.preventDefault();
+    location.hash = address("pending", {topic, key: input.control.value.trim()});
+  };
+  return el("section.card", set(el("form", input, el("button.primary", "Find")), {onsubmit}));
+}
+
+export function pending({topic, key}) {
+  const shared = {params: {topic, key, limit: 10}, key: m => m.id};
+  const none = kind => (key ? `No ${kind} has this key or id.` : `No ${kind} is waiting.`);
   const columns = [{title: "Topic", cell: m => topicLink(m.topic)}, {title: "Message id", cell: m => el("span.mono", m.id)}, brokerName];
   return [
     topic && heading("Pending", "pending", topic),
+    pendingForm(topic, key),
     list({...shared, title: "Pending timers and delays", resource: "timers", params: {...shared.params, delayed: true},
-      empty: "No timer message or delayed message is waiting.", columns: [...columns,
+      empty: none("timer message or delayed message"), columns: [...columns,
       {title: "Delay level", number: true, minor: true, cell: m => quiet(format.count(m.level))},
       {title: "Due", cell: m => format.time(m.time)}, {title: "In", number: true, cell: (m, {page}) => format.age(m.time - page.time)}]}),
-    list({...shared, title: "Open transactions", resource: "transactions", empty: "No transaction is open.", columns: [...columns,
+    list({...shared, title: "Open transactions", resource: "transactions", empty: none("transaction"), columns: [...columns,
       {title: "Producer group", cell: m => m.producerGroup}, {title: "Born", cell: m => format.time(m.time)},
       {title: "Age", number: true, cell: (m, {page}) => format.age(page.time - m.time)}]}),
   ];
