@@ -163,12 +163,7 @@ func AttributeChanges(list []string) (map[string]string, error) {
 // fails if all have it. If other brokers of the cluster have the topic already, the settings that o
 // leaves open are copied from them.
 func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
-	// Check the options first, so that a mistake is reported before any request. Assume the most
-	// queues for that, since the real number may yet be copied from another broker.
-	if _, err := o.Request(wire.TopicConfig{ReadQueueNums: QueuesMax}); err != nil {
-		return nil, err
-	}
-	if err := c.Begin(ctx, OnEachBroker); err != nil {
+	if err := c.beginNewTopic(ctx, o); err != nil {
 		return nil, err
 	}
 	brokers, isCopy, err := c.createTopic(ctx, topic, o)
@@ -178,24 +173,49 @@ func (c *Client) CreateTopic(ctx context.Context, topic string, o TopicOptions) 
 	return brokers, c.Change(brokers, func(b Server) error { return c.BringGroups(ctx, b, topic) })
 }
 
-func (c *Client) createTopic(ctx context.Context, topic string, o TopicOptions) (_ []Server, isCopy bool, _ error) {
+// CheckNewTopic makes the checks of CreateTopic, and returns the brokers that lack the topic. It
+// changes nothing.
+func (c *Client) CheckNewTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, error) {
+	if err := c.beginNewTopic(ctx, o); err != nil {
+		return nil, err
+	}
+	brokers, _, err := c.placeTopic(ctx, topic, o)
+	return brokers, err
+}
+
+func (c *Client) beginNewTopic(ctx context.Context, o TopicOptions) error {
+	// Check the options first, so that a mistake is reported before any request. Assume the most
+	// queues for that, since the real number may yet be copied from another broker.
+	if _, err := o.Request(wire.TopicConfig{ReadQueueNums: QueuesMax}); err != nil {
+		return err
+	}
+	return c.Begin(ctx, OnEachBroker)
+}
+
+// placeTopic returns the brokers that lack a topic, and its settings if another broker has it.
+func (c *Client) placeTopic(ctx context.Context, topic string, o TopicOptions) ([]Server, *wire.TopicConfig, error) {
 	brokers, err := c.BrokersOfOneCluster(ctx)
 	if err != nil {
-		return nil, false, err
+		return nil, nil, err
 	}
 	configs, err := c.TopicConfigs(ctx, brokers, topic)
 	if err != nil {
-		return nil, false, err
+		return nil, nil, err
 	}
 	if brokers = slices.DeleteFunc(brokers, func(b Server) bool { return configs[b] != nil }); len(brokers) == 0 {
-		return nil, false, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
+		return nil, nil, fmt.Errorf(`topic %s already exists; change it with "peregrine topic update"`, topic)
 	}
 	for _, b := range brokers {
 		if _, err := c.CheckReserveTime(ctx, b, "", o.Attributes); err != nil {
-			return nil, false, err
+			return nil, nil, err
 		}
 	}
 	existing, err := c.CheckSpreading(ctx, brokers[0].Cluster, topic)
+	return brokers, existing, err
+}
+
+func (c *Client) createTopic(ctx context.Context, topic string, o TopicOptions) (_ []Server, isCopy bool, _ error) {
+	brokers, existing, err := c.placeTopic(ctx, topic, o)
 	if err != nil {
 		return nil, false, err
 	}

@@ -318,3 +318,22 @@ func TestWaitingMessagesInBrowser(t *testing.T) {
 	}
 	b.Look("pending-search")
 }
+
+func TestAChangeIsRejectedBeforeItsQuestionInBrowser(t *testing.T) {
+	t.Parallel()
+	a, _ := startTeams(t)
+	b := browser.Start(t, a.url)
+	b.LogIn("red", "hunter2")
+	b.Open("groups?name=red-group", "red-client")
+	b.Click("Reset offsets")
+	b.Type("dialog [name=to]", "end")
+	b.Click("Continue", "it lacks Update on Group:red-group")
+	b.Look("no-permission")
+
+	b.LogIn("root", "hunter2")
+	b.Open("topics", "Pending", "blue-topic") // the page is rebuilt for the new user, which would close a dialog
+	b.Click("Create a topic")
+	b.Type("dialog [name=topic]", "red-topic")
+	b.Click("Continue", "topic red-topic already exists")
+	b.Look("topic-exists")
+}

@@ -131,3 +131,42 @@ func TestConsoleTrimsPropertiesAndAttributes(t *testing.T) {
 	s.change("update-topic", `{"topic":"T","attributes":"reserve.time = 48 ","confirmed":true}`, 200, "updated")
 	s.awaitAPI("settings?topic=T", "attributes", "map[reserve.time:48]")
 }
+
+func TestConsoleRefusesAChangeBeforeItAsks(t *testing.T) {
+	t.Parallel()
+	a, b := startTeams(t)
+	a.sendBack("red-group", a.send("red-topic", 0, "poison"), -1)
+	for _, s := range []*testServer{a, b} {
+		s.allow("red", "Topic:%DLQ%red-group", `"Sub","Get"`)
+	}
+	a.awaitAs("red", "messages?topic=%25DLQ%25red-group", "poison")
+	red := loggedIn("red")
+	changes := []struct{ action, body, lacks string }{
+		{"send", `{"topic":"red-topic","body":"m"}`, "Pub on Topic:red-topic;"},
+		{"create-topic", `{"topic":"red-new"}`, "Create on Topic:red-new;"},
+		{"update-topic", `{"topic":"red-topic","queues":"9"}`, "Create on Topic:red-topic;"},
+		{"delete-topic", `{"topic":"red-topic"}`, "Delete on Topic:red-topic;"},
+		{"update-group", `{"group":"red-group","paused":true}`, "Create on Group:red-group;"},
+		{"seek", `{"group":"red-group","to":"end"}`, "Update on Group:red-group and Update on Topic:red-topic;"},
+		{"redrive", `{"group":"red-group"}`, "Update on Group:red-group;"},
+		{"redeliver", `{"group":"red-group","topic":"red-topic","id":"ID0"}`, "Update on Group:red-group;"},
+	}
+	for _, c := range changes {
+		a.change(c.action, c.body, 403, "it lacks "+c.lacks, red...)
+	}
+
+	grantAll := func(s *testServer) {
+		for _, resource := range []string{"Topic:red-topic", "Topic:red-new", "Group:red-group"} {
+			s.allow("red", resource, `"All"`)
+		}
+	}
+	grantAll(a)
+	a.change("delete-topic", `{"topic":"red-topic"}`, 403, "on broker-b: it lacks Delete", red...)
+	a.change("redrive", `{"group":"red-group"}`, 200, `"question"`, red...) // broker-b has no dead letters
+	grantAll(b)
+	for _, c := range changes {
+		a.change(c.action, c.body, 200, `"question"`, red...)
+	}
+	a.change("create-topic", `{"topic":"red-topic"}`, 422, "already exists", red...)
+	a.change("create-topic", `{"topic":"red-new","perm":"x"}`, 400, "invalid permission", red...)
+}

@@ -149,7 +149,7 @@ func TestEveryConsoleActionNamesABrokerThatIsDown(t *testing.T) {
 		"create-topic": refused, "update-topic": refused, "delete-topic": refused, "update-group": refused, "seek": refused}
 	source, err := os.ReadFile("console/changes.go")
 	a.check(err)
-	actions := regexp.MustCompile(`"(\S+)": +\(\*changeRun\)`).FindAllStringSubmatch(string(source), -1)
+	actions := regexp.MustCompile(`"(\S+)": +\{run: \(\*changeRun\)`).FindAllStringSubmatch(string(source), -1)
 	testutil.Equal(t, "the number of actions", len(actions), len(statuses))
 	const body = `{"topic":"T","group":"g","body":"m","queues":"5","retries":"3","to":"end","confirmed":true%s}`
 	for _, action := range actions {

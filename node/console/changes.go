@@ -17,6 +17,7 @@ import (
 	"peregrine/admin/changetable"
 	"peregrine/internal/output"
 	"peregrine/perf"
+	"peregrine/wire"
 )
 
 // change is the body of a request for a change. Each action uses some of the fields.
@@ -33,16 +34,25 @@ type change struct {
 	ID                                              string
 }
 
-// actions is read-only. An action checks its fields, calls confirm, and prints what it has done.
-var actions = map[string]func(*changeRun, context.Context) error{
-	"send":         (*changeRun).send,
-	"create-topic": (*changeRun).createTopic,
-	"update-topic": (*changeRun).updateTopic,
-	"delete-topic": (*changeRun).deleteTopic,
-	"update-group": (*changeRun).updateGroup,
-	"seek":         (*changeRun).seek,
-	"redrive":      (*changeRun).redrive,
-	"redeliver":    (*changeRun).redeliver,
+// action is a kind of change.
+type action struct {
+	// run checks the fields, calls confirm, and prints what it has done.
+	run func(*changeRun, context.Context) error
+	// request makes the change. The user needs its permission on the group, the topics, or both.
+	request           wire.RequestCode
+	onGroup, onTopics bool
+}
+
+// actions is read-only.
+var actions = map[string]action{
+	"send":         {run: (*changeRun).send, request: wire.RequestSendMessage, onTopics: true},
+	"create-topic": {run: (*changeRun).createTopic, request: wire.RequestUpdateAndCreateTopic, onTopics: true},
+	"update-topic": {run: (*changeRun).updateTopic, request: wire.RequestUpdateAndCreateTopic, onTopics: true},
+	"delete-topic": {run: (*changeRun).deleteTopic, request: wire.RequestDeleteTopicInBroker, onTopics: true},
+	"update-group": {run: (*changeRun).updateGroup, request: wire.RequestUpdateAndCreateSubscriptionGroup, onGroup: true},
+	"seek":         {run: (*changeRun).seek, request: wire.RequestInvokeBrokerToResetOffset, onGroup: true, onTopics: true},
+	"redrive":      {run: (*changeRun).redrive, request: wire.RequestRedeliver, onGroup: true},
+	"redeliver":    {run: (*changeRun).redeliver, request: wire.RequestRedeliver, onGroup: true},
 }
 
 var actionsForAllBrokers = []string{"update-topic", "delete-topic", "update-group"}
@@ -54,6 +64,10 @@ type changeRun struct {
 	out      *output.Printer
 	subjects []string // the names of the group and the topic, for the audit log
 
+	// These are for checkPermission. brokers is nil until the action has planned the change.
+	topics  []string
+	brokers []admin.Server
+
 	messageID string // of the message that was sent
 }
 
@@ -63,7 +77,9 @@ type question string
 
 func (q question) Error() string { return "this would " + string(q) }
 
-func (r *changeRun) confirm(action string) error {
+// confirm takes the description of a change, and the brokers that will make it.
+func (r *changeRun) confirm(action string, brokers ...admin.Server) error {
+	r.brokers = brokers
 	if r.Confirmed {
 		return nil
 	}
@@ -73,6 +89,9 @@ func (r *changeRun) confirm(action string) error {
 // addSubject checks the name of a topic or a group that the action changes.
 func (r *changeRun) addSubject(kind, name string) error {
 	r.subjects = append(r.subjects, name)
+	if kind == "topic" {
+		r.topics = append(r.topics, name)
+	}
 	return admin.CheckName(kind, name)
 }
 
@@ -99,7 +118,7 @@ func (r *changeRun) send(ctx context.Context) error {
 	if producer.CreatesTopic() {
 		action += ", and so create that topic, which does not exist yet"
 	}
-	if err := r.confirm(action); err != nil {
+	if err := r.confirm(action, producer.Next().Broker); err != nil {
 		return err
 	}
 
@@ -124,11 +143,15 @@ func (r *changeRun) createTopic(ctx context.Context) error {
 	if err = cmp.Or(r.addSubject("topic", r.Topic), err); err != nil {
 		return err
 	}
-	if err := r.confirm("create topic " + r.Topic + " on each broker that lacks it"); err != nil {
+	brokers, err := r.session.CheckNewTopic(ctx, r.Topic, o)
+	if err != nil {
+		return err
+	}
+	if err := r.confirm("create topic "+r.Topic+" on each broker that lacks it", brokers...); err != nil {
 		return err
 	}
 
-	brokers, err := r.session.CreateTopic(ctx, r.Topic, o)
+	brokers, err = r.session.CreateTopic(ctx, r.Topic, o)
 	if err != nil {
 		return err
 	}
@@ -162,7 +185,13 @@ func (r *changeRun) seek(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.confirm(plan.Action); err != nil {
+	isMoved := map[string]bool{} // by broker name
+	for _, m := range plan.Moves {
+		r.topics = append(r.topics, m.Topic)
+		isMoved[m.Broker] = true
+	}
+	brokers := slices.DeleteFunc(slices.Clone(plan.Brokers), func(b admin.Server) bool { return !plan.IsLite() && !isMoved[b.Name] })
+	if err := r.confirm(plan.Action, brokers...); err != nil {
 		return err
 	}
 
@@ -196,7 +225,11 @@ func (r *changeRun) redrive(ctx context.Context) error {
 		r.session.AddNote("group " + r.Group + " has no pending dead letters")
 		return nil
 	}
-	if err := r.confirm(plan.Action); err != nil {
+	route, err := r.session.Route(ctx, wire.DLQPrefix+r.Group)
+	if err != nil {
+		return err
+	}
+	if err := r.confirm(plan.Action, admin.BrokersOf(route)...); err != nil {
 		return err
 	}
 
@@ -224,13 +257,13 @@ func (r *changeRun) redeliver(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.confirm(fmt.Sprintf("deliver message %.255s again, only to group %s", r.ID, r.Group)); err != nil {
-		return err
-	}
-
 	// There are several records if the producer has retried its send. They are the same message, so
 	// redeliver only one.
 	m := records[len(records)-1]
+	if err := r.confirm(fmt.Sprintf("deliver message %.255s again, only to group %s", r.ID, r.Group), m.Broker); err != nil {
+		return err
+	}
+
 	if err := r.session.Redeliver(ctx, r.Group, m); err != nil {
 		return err
 	}
@@ -257,8 +290,8 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	c.serve(w, r, c.changing, func(r *Request) (any, error) {
-		action := actions[r.PathValue("action")]
-		if action == nil {
+		action, exists := actions[r.PathValue("action")]
+		if !exists {
 			return nil, notFound("there is no action %.40q", r.PathValue("action"))
 		}
 		if r.query.Get("broker") != "" && slices.Contains(actionsForAllBrokers, r.PathValue("action")) {
@@ -272,8 +305,15 @@ func (c *Console) Change(w http.ResponseWriter, r *http.Request) {
 
 		var text strings.Builder
 		run := &changeRun{change: ch, session: r.session, out: output.New(&text, false)}
-		err := r.session.Finish(action(run, ctx))
-		if q, asks := errors.AsType[question](err); asks {
+		err := r.session.Finish(action.run(run, ctx))
+		q, asks := errors.AsType[question](err)
+		// A broker may have denied a step of the planning, but its denial names no permission.
+		if asks || (!ch.Confirmed && admin.IsDenied(err)) {
+			if denial := r.checkPermission(run); denial != nil {
+				return nil, denial
+			}
+		}
+		if asks {
 			return outcome{Question: string(q)}, nil
 		}
 		if ch.Confirmed {

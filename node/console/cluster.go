@@ -79,6 +79,7 @@ var encoders = map[string]func(*local) ([]byte, error){
 	queuesView.name: queuesView.encode, groupsView.name: groupsView.encode, subscriptionsView.name: subscriptionsView.encode,
 	offsetsView.name: offsetsView.encode, connectionsView.name: connectionsView.encode, trendView.name: trendView.encode,
 	groupSettingsView.name: groupSettingsView.encode, liteTopicsView.name: liteTopicsView.encode, diagnosisView.name: diagnosisView.encode,
+	permissionsView.name: permissionsView.encode,
 }
 
 // View serves GET_CONSOLE_VIEW for b, which has authenticated the caller.
@@ -106,7 +107,7 @@ func (v view[T]) gather(r *Request) (all []T) {
 		r.err = cmp.Or(r.err, err)
 		return nil
 	}
-	masters := slices.CompactFunc(r.nodes(), func(a, b admin.Node) bool { return a.Broker == b.Broker })
+	masters := r.masters()
 	parts := make([][]T, len(masters))
 	var mu sync.Mutex // guards r and room
 	room := gatheredMax
@@ -169,6 +170,11 @@ func (r *Request) nodes() []admin.Node {
 		slices.SortStableFunc(nodes, func(a, b admin.Node) int { return cmp.Compare(a.Broker, b.Broker) })
 	}
 	return nodes
+}
+
+// masters returns the master of each broker name, or a slave if it has no master.
+func (r *Request) masters() []admin.Node {
+	return slices.CompactFunc(r.nodes(), func(a, b admin.Node) bool { return a.Broker == b.Broker })
 }
 
 // selects applies the parameter broker.

@@ -126,7 +126,7 @@ func (r *changeRun) updateTopic(ctx context.Context) error {
 		return err
 	}
 	action := "change topic " + r.Topic + ": " + strings.Join(edits, ", ")
-	if err := r.confirm(strings.Join(append([]string{action}, plan.Losses...), ", and so ")); err != nil {
+	if err := r.confirm(strings.Join(append([]string{action}, plan.Losses...), ", and so "), plan.Brokers...); err != nil {
 		return err
 	}
 
@@ -155,7 +155,7 @@ func (r *changeRun) deleteTopic(ctx context.Context) error {
 		return err
 	}
 	names := strings.Join(admin.BrokerNamesOf(brokers), ", ")
-	if err := r.confirm(fmt.Sprintf("delete topic %s with %s from %s", r.Topic, contents, names)); err != nil {
+	if err := r.confirm(fmt.Sprintf("delete topic %s with %s from %s", r.Topic, contents, names), brokers...); err != nil {
 		return err
 	}
 
@@ -186,7 +186,7 @@ func (r *changeRun) updateGroup(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := r.confirm("change group " + r.Group + ": " + strings.Join(edits, ", ")); err != nil {
+	if err := r.confirm("change group "+r.Group+": "+strings.Join(edits, ", "), brokers...); err != nil {
 		return err
 	}
 

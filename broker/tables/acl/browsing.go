@@ -24,6 +24,16 @@ func (c *Call) MaySee(group, topic string) bool {
 	return c.MayGetCluster() || (c.MayGetGroup([]byte(group)) && (topic == "" || c.MayGet([]byte(topic))))
 }
 
+// MayRequest reports whether the caller may now send a request with this code about r. It logs
+// nothing.
+func (c *Call) MayRequest(code wire.RequestCode, r Resource) bool {
+	if c == nil {
+		return true
+	}
+	rule := c.rule.table.rules[code]
+	return rule.unchecked || c.may(rule.actions, r)
+}
+
 // Caller is Password for a handler that shows only what the caller may see.
 func (r *Rule) Caller(name, password string, source netip.AddrPort, established account.ID) (*Call, *wire.Error) {
 	c, err := r.begin(source, []byte(name), established, hasPassword(password))
