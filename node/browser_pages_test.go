@@ -337,3 +337,35 @@ func TestAChangeIsRejectedBeforeItsQuestionInBrowser(t *testing.T) {
 	b.Click("Continue", "topic red-topic already exists")
 	b.Look("topic-exists")
 }
+
+func TestALinkKeepsTheFocusInBrowser(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	for range 3 {
+		s.send("orders", 0, "m")
+	}
+	for _, group := range []string{"billing", "shipping"} {
+		s.createGroup(group)
+	}
+	s.commit("billing", "orders", 0, 0)
+	s.commit("shipping", "orders", 0, 1)
+	b := browser.Start(t, s.url)
+	focus := func(text string) {
+		t.Helper()
+		b.Eval(`[...document.querySelectorAll("td a")].find(a => a.textContent === ` + browser.Quote(text) + `).focus()`)
+	}
+
+	// The row of the link moves, because the list is ordered by lag.
+	b.Open("groups", "shipping")
+	focus("billing")
+	s.commit("billing", "orders", 0, 2)
+	b.Await(`document.querySelector("td a").textContent === "shipping"`)
+	testutil.Equal(t, "the focus after the rows have moved", b.Eval(focused), "billing")
+
+	// The target of the link changes with the offset.
+	b.Open("groups?name=shipping", "Next message")
+	focus("Next message")
+	s.commit("shipping", "orders", 0, 2)
+	b.Await(`document.querySelector("td a[href$='from=2']")`)
+	testutil.Equal(t, "the focus after the offset has moved", b.Eval(focused), "Next message")
+}

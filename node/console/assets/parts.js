@@ -52,12 +52,23 @@ async function request(path, options, silence) {
 }
 
 // patch gives parent the children in fresh, but keeps the nodes that are unchanged, and with them
-// the user's focus and selection.
+// the user's focus and selection. If it has to replace the link that has the focus, the focus goes to
+// the link with the same target, or else to the link with the same text in the same row.
 export function patch(parent, fresh) {
+  const focused = document.activeElement, row = [...parent.children].findIndex(child => child.contains(focused));
+  replaceChanged(parent, fresh);
+  if (row < 0 || focused.isConnected) return;
+  const linksIn = node => [...node?.querySelectorAll("a") ?? []];
+  const successor = linksIn(parent).find(a => a.href === focused.href)
+    ?? linksIn(parent.children[row]).find(a => a.textContent === focused.textContent);
+  successor?.focus({preventScroll: true});
+}
+
+function replaceChanged(parent, fresh) {
   fresh.forEach((node, i) => {
     const old = parent.children[i];
     if (!old) parent.append(node);
-    else if (node.tagName === "TR") patch(old, [...node.children]);
+    else if (node.tagName === "TR") replaceChanged(old, [...node.children]);
     else if (!old.isEqualNode(node)) old.replaceWith(node);
   });
   while (parent.children.length > fresh.length) parent.lastChild.remove();
