@@ -46,6 +46,7 @@ func TestEveryPageInBrowser(t *testing.T) {
 	s.send("orders", 0, "later", "UNIQ_KEY", "7F0000010A2C", "DELAY", "18")
 	s.beginTransaction("orders", "7F0000010A2D")
 	s.join("app@1", "billing", "orders", "*")
+	s.join("10.0.5.21@4711#1736498712345678901", "billing-of-the-european-shops", "orders", "*") // crowds the tables
 	s.commit("billing", "orders", 0, 0)
 	b := browser.Start(t, s.url)
 	var opened []string

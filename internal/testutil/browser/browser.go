@@ -40,7 +40,8 @@ func TakesScreenshots() bool { return *screenshots != "" }
 // The widths of a window, in pixels.
 const (
 	desktopWidth = 1280
-	phoneWidth   = 390
+	tabletWidth  = 800
+	phoneWidth   = 375
 )
 
 // stepTimeMax ends a command or a wait. It is generous, because other tests load the machine.
@@ -276,20 +277,26 @@ func (b *Tab) resize(width int64) {
 	b.do(chromedp.EmulateViewport(width, 840))
 }
 
-// Look checks that the page fits the window of a phone and of a desktop, and that no lag needs
-// scrolling to be seen. With the flag -screenshots, it saves NAME-phone.png, NAME-dark.png and
-// NAME-light.png.
+// Look checks that the page fits the window of a phone, a tablet and a desktop, that no lag needs
+// scrolling to be seen, and that no id or name is squeezed. With the flag -screenshots, it saves
+// NAME-phone.png, NAME-tablet.png, NAME-dark.png and NAME-light.png.
 func (b *Tab) Look(name string) {
 	b.t.Helper()
 	for _, look := range []struct {
 		suffix, scheme string
 		width          int64
-	}{{"phone", "light", phoneWidth}, {"dark", "dark", desktopWidth}, {"light", "light", desktopWidth}} {
+	}{
+		{"phone", "light", phoneWidth},
+		{"tablet", "light", tabletWidth},
+		{"dark", "dark", desktopWidth},
+		{"light", "light", desktopWidth},
+	} {
 		b.resize(look.width)
 		features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: look.scheme}}
 		call(b, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features})
 		b.Await("document.documentElement.scrollWidth <= innerWidth")
 		b.Await(`[...document.querySelectorAll("td.lag")].every(e => e.getBoundingClientRect().right <= innerWidth)`)
+		b.Await(`[...document.querySelectorAll("td:has(> .id, > .named)")].every(e => !e.checkVisibility() || e.offsetWidth >= 140)`)
 		if !TakesScreenshots() {
 			continue
 		}
