@@ -33,6 +33,7 @@ func (s *letterSelection) addFlags(cmd *cobra.Command, verb string) {
 	flags.StringArrayVar(&s.ids, "id", nil, verb+" only the dead letter with this message `ID`; repeatable")
 	flags.Int64VarP(&s.count, "count", "c", 0, verb+" only the oldest `N` dead letters that pass the filters")
 	flags.Var(&s.from, "from", "the position at which to start (default beginning)")
+	s.needsValues = true
 	s.selection.addFlags(cmd, verb)
 	cmd.MarkFlagsMutuallyExclusive("id", "count")
 	cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + letterFilterHelp

@@ -12,6 +12,8 @@ import (
 type selection struct {
 	from, to      admin.Position
 	key, tag, sql string
+	// needsValues is for commands that change the messages. For the others, an empty tag means all.
+	needsValues bool
 }
 
 // addFlags adds all flags but --from. verb says what the command does with a message.
@@ -27,7 +29,7 @@ func (s *selection) addFlags(cmd *cobra.Command, verb string) {
 		// An empty filter, as from an unset variable in a script, would select all messages.
 		case flags.Changed("key") && (s.key == "" || strings.Contains(s.key, " ")):
 			return admin.Usagef("a key must not be empty or contain a space")
-		case flags.Changed("tag") && s.tag == "", flags.Changed("sql") && s.sql == "":
+		case s.needsValues && ((flags.Changed("tag") && s.tag == "") || (flags.Changed("sql") && s.sql == "")):
 			return admin.Usagef("--tag and --sql must not be empty; leave the flag out to select all messages")
 		case s.from.IsAfter(s.to):
 			return admin.Usagef("the time range ends before it begins; give the earlier time in --from")
