@@ -641,6 +641,11 @@ func TestUnhandledDeadLettersAreKeptForThirtyDays(t *testing.T) {
 		testutil.Equal(t, "origin of the letter", string(origin), "T")
 	}
 	expireAll(b, disk, 33*day)
+	// The first passes after a start free no moved message while a service is still recovering.
+	testutil.Eventually(t, "the end of the letters", func() bool {
+		runRetention(b)
+		return b.Stats().Redelivery.LettersEnded > 0
+	})
 	testutil.Equal(t, "pending letters", b.Monitor().PendingDeadLetters("g"), 0)
 	testutil.Equal(t, "deleted letters", b.Stats().Redelivery.LettersEnded, 2)
 	testutil.Equal(t, "warnings", b.Log.Count("deleted unhandled dead letters"), 1)
