@@ -52,6 +52,9 @@ func (t *Tracker) SaveFilters() {
 		if online := t.Clients.LookupGroup([]byte(group)); online != nil && online.Subscriptions()[topic] != nil {
 			return // the heartbeats tell of all members
 		}
+		if t.SavedFilters(group, topic) != nil {
+			return // the last pulls of members that have just left must not replace their filters
+		}
 		t.Offsets.SetFilter(group, topic, textOf(m))
 	})
 	all, _, _ := t.Groups.Snapshot()

@@ -246,6 +246,10 @@ func TestMemberThatIsSlowToConnectAgainMissesNothing(t *testing.T) {
 				old.MustCall(wire.RequestUpdateConsumerOffset, wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T"}, "")
 				waitAsMembers(time.Minute, old, next)
 				if isRestarted {
+					old.Pull(pushPull(0, 1))
+					old.Close()
+					next.Close()
+					time.Sleep(20 * time.Second)
 					b.Restart(b.Disk)
 					old = joinAsPushConsumer(b, "old", "p")
 				} else {
