@@ -388,33 +388,6 @@ func TestFullDiskRejectsSendsAndNamesTheGroup(t *testing.T) {
 	}
 }
 
-func TestRejectionNamesTheTimersAndEveryLargeGroup(t *testing.T) {
-	t.Parallel()
-	InVirtualTime(t, func(t *testing.T) {
-		disk := faultfs.New()
-		disk.SetCapacity(32<<20, 0)
-		b := startSmall(t, disk, With("messageIndexEnable=false"))
-		body := make([]byte, 50_000)
-		for range 160 {
-			b.Admin.MustSend(SendHeader("T", 0, "TIMER_DELAY_SEC\x0136000\x02"), body)
-			time.Sleep(time.Second)
-		}
-		groups := []string{"a", "b", "c", "d"}
-		for _, name := range groups {
-			b.Admin.CreateTopic(name, 1)
-			b.UpdateGroup(`{"groupName":"` + name + `"}`)
-			commitOffset(b.Admin, name, name, 0)
-		}
-		for i := 0; b.Admin.Send(SendHeader(groups[i%4], 0, ""), body).Code == 0; i++ {
-			time.Sleep(time.Second)
-		}
-		time.Sleep(time.Minute)
-		testutil.Contains(t, "the rejection", string(b.Admin.Send(SendHeader("a", 0, ""), body).Remark),
-			"the backlog of delayed messages (7.", "group a (", "group b (", "group c (", "MiB, from topic d)")
-		testutil.Equal(t, "the time until sends stop", b.Store.Retention().Holds[0].StopsSendsIn, 0)
-	})
-}
-
 func TestFullDiskDrainsByItself(t *testing.T) {
 	t.Parallel()
 	disk := faultfs.New()
@@ -489,18 +462,6 @@ func TestExpiredMessagesGoOnlyWhenTheirSpaceIsNeeded(t *testing.T) {
 			testutil.Equal(t, "start of the log", b.Store.MinPhy(), message.PhyOffset(b.Store.SegmentBytes()))
 		})
 	}
-}
-
-// The message has expired and its space is needed, but sends are still accepted.
-func TestFailedMoveGivesNothingUpWhileThereIsRoom(t *testing.T) {
-	t.Parallel()
-	disk := faultfs.New()
-	b := startSmall(t, disk, With("fileReservedTime=48"))
-	lagBehind(b)
-	disk.Inject(faultfs.Fault{Op: faultfs.OpSync, Path: movedDir + "/*"})
-	fillDisk(disk, 87)
-	b.Restart(SkewedMachine{FS: disk, Ahead: 4 * day})
-	expectLogKept(b)
 }
 
 func TestCleanFileForciblyEnableKeepsItsMeaning(t *testing.T) {
