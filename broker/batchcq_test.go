@@ -45,6 +45,22 @@ func expectRecords(c *Client, h *wire.PullMessageHeader, want string) {
 
 const batchID = "UNIQ_KEY\x01B\x02"
 
+// A client would drop the messages of the other member from a whole batch record.
+func TestBatchIsTakenApartForMembersWithDifferentFilters(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	c := b.Connect()
+	c.CreateWith("T", batchCQ)
+	sendBatch(c, "T", batchID, "a b a b")
+	b.Settle()
+	for tag, member := range map[string]*Client{"a": c, "b": b.Connect()} {
+		member.Request(wire.RequestHeartBeat, fmt.Appendf(nil, `{"clientID":%q,"consumerDataSet":[{"groupName":"G","subscriptionDataSet":[`+
+			`{"topic":"T","subString":%[1]q,"tagsSet":[%[1]q]},{"topic":"%%RETRY%%G","subString":"*"}]}]}`, tag))
+	}
+	expectRecords(c, &wire.PullMessageHeader{ConsumerGroup: []byte("G"), Topic: []byte("T"), MaxMsgNums: 32}, "0 to 4: 0+1 2+1")
+	testutil.Equal(t, "the copies", b.Connect().Drain("%RETRY%G_T", 0, 0, 2), []string{"b", "b"})
+}
+
 func TestBatchTopic(t *testing.T) {
 	WriteModes(t, func(t *testing.T, settings ...string) {
 		dir := t.TempDir()

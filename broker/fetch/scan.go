@@ -287,7 +287,7 @@ func (s *Service) collect(r *Request, mode store.ReadMode, memoryFrom message.Ph
 				continue
 			}
 		}
-		if !r.filter.Match(u.Tags) {
+		if !u.IsInner() && !r.filter.Match(u.Tags) { // an inner unit has no tag
 			if res.Messages >= wanted {
 				// The result is full, so stop here instead of skipping further messages, as Apache
 				// RocketMQ does. The next pull skips this message.
