@@ -147,6 +147,7 @@ func TestQueueWaitsForTheEndOfADeploymentIfACopyWouldNotDo(t *testing.T) {
 
 		waitAsMembers(10*time.Minute, old, next)
 		ExpectPull(t, old.Pull(pushPull(2, 1)), "code 0 next 4 p2")
+		b.Settle()
 		ExpectPull(t, b.Connect().Pull(PullHeader("%DLQ%G", 0, 0, "*")), "code 0 next 1 r1")
 	})
 }
@@ -259,6 +260,7 @@ func TestMemberThatIsSlowToConnectAgainMissesNothing(t *testing.T) {
 				waitAsMembers(30*time.Second, old)
 				sendTagged(b, "r1")
 				ExpectPull(t, old.Pull(pushPull(0, 1)), "code 0 next 2 p0")
+				b.Settle()
 				staged := PullHeader("%RETRY%G_T", 0, 0, "*")
 				ExpectPull(t, b.Connect().Pull(staged), "code 0 next 1 r1")
 
