@@ -125,4 +125,7 @@ func preparePull(c *Client, b *Broker, request, response *wire.Command) {
 			return q != nil && int64(q.Max()) == count
 		})
 	}
+	// The captured consumer had got to its offset by earlier pulls. This consumer seeks instead.
+	c.MustCall(wire.RequestGetMinOffset, wire.TopicQueueRequestHeader{Topic: topic, QueueID: h.QueueID}, "")
+	c.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: topic, QueueID: h.QueueID}, "")
 }

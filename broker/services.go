@@ -97,7 +97,7 @@ func (b *Broker) openServices() (err error) {
 	})
 	b.deletions = deletion.New(deletion.Options{
 		Log: b.state, Store: b.store, Topics: b.topics, Groups: b.groups, Offsets: b.offsets, Pulled: b.pulled, Pops: b.pops,
-		Stats: b.stats, Lite: b.lite, ClearsRetryTopics: cfg.ClearRetryTopicWhenDeleteTopic,
+		Stats: b.stats, Lite: b.lite, Clients: b.clients, ClearsRetryTopics: cfg.ClearRetryTopicWhenDeleteTopic,
 	})
 	if err := b.openCatalog(); err != nil {
 		return err

@@ -7,8 +7,8 @@
 // Revalidate and scans again. A Blocking scan must be preceded by Prepare.
 //
 // request.go and scan.go are the ordinary pull. sql.go adds SQL92 filters, kinds.go the optional
-// store kinds, stale.go the queues that have become shorter, and members.go the groups whose
-// members have different filters.
+// store kinds, stale.go and given.go the queues that have become shorter, and members.go the groups
+// whose members have different filters.
 package fetch
 
 import (
@@ -50,6 +50,9 @@ type Options struct {
 
 // Service serves pulls. It is safe for concurrent use.
 type Service struct {
+	// VIPSeeks is for all connections to the VIP port, whose clients pull over other connections.
+	VIPSeeks Seeks
+
 	store        *store.Store
 	topics       *topics.Table
 	groups       *groups.Table
@@ -66,10 +69,11 @@ type Service struct {
 	queues       *budget.Pool                  // see findQueue
 	spareQueues  *account.Slots                // what tenants may add beyond the limit of queues
 	config       atomic.Pointer[config.Config] // replaced as a whole by Configure
-	forks        atomic.Pointer[forks]         // nil until the broker is the master
 	slave        atomic.Bool                   // see SetSlave
 	rejection    atomic.Pointer[wire.Error]    // see Reject
 	stopping     atomic.Bool                   // see Shutdown
+
+	forks atomic.Pointer[map[*store.Queue]message.QueueOffset] // nil until the broker is the master
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics

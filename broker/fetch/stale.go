@@ -1,9 +1,8 @@
 package fetch
 
 import (
-	"peregrine/broker/tables/groups"
-	"peregrine/broker/tables/topics"
-	"peregrine/internal/account"
+	"cmp"
+
 	"peregrine/internal/message"
 	"peregrine/store"
 	"peregrine/wire"
@@ -14,68 +13,45 @@ import (
 // messages then get offsets that the consumer has already passed, and its position is stale.
 //
 // The broker need not know that this has happened. Each queue has a fork: its end when this broker
-// became the master, or 0 if the queue was made later. Only this master can have given a consumer a
-// position beyond the fork: in a pull response, as the group's offset, or because the consumer has
-// asked for an offset to start at. Any other position beyond the fork is stale.
-
-// forks are the ends of the queues when the log ended at wrote.
-type forks struct {
-	wrote message.PhyOffset
-	ends  map[*store.Queue]message.QueueOffset
-}
+// became the master, or 0 if the queue was made later. A position beyond the fork is stale unless
+// this master has given it out. A group that did not pull from the previous master may have missed
+// an earlier fork too, so its fork is its saved offset; see offsets.Table.MarkAway.
 
 // NoteForks must be called by a new master before it takes messages. Dispatch must have caught up.
 func (s *Service) NoteForks() {
-	f := &forks{wrote: s.store.Wrote(), ends: map[*store.Queue]message.QueueOffset{}}
+	forks := map[*store.Queue]message.QueueOffset{}
 	for q := range s.store.Queues {
-		f.ends[q] = q.Next()
+		forks[q] = q.Next()
 	}
-	s.forks.Store(f)
-}
-
-// Position is where a consumer says that it is.
-type Position struct {
-	Account account.ID
-	Group   *groups.Group
-	Topic   *topics.Topic
-	ID      message.QueueID
-	Offset  message.QueueOffset
-	Seeks   *Seeks // of the consumer's connection
+	s.offsets.MarkAway()
+	s.forks.Store(&forks)
 }
 
 // IsStale reports whether a position is from before its queue became shorter, and if so returns the
-// queue's fork.
+// group's fork.
 //
 // hot: 0 allocs.
 func (s *Service) IsStale(p *Position) (fork message.QueueOffset, isStale bool) {
-	f := s.forks.Load()
-	if f == nil || s.slave.Load() || footprintOf(p.Topic, p.Group).noPosition {
+	forks := s.forks.Load()
+	if forks == nil || s.slave.Load() || footprintOf(p.Topic, p.Group).noPosition {
 		return 0, false
-	}
-	q := unusedQueue
-	if known := s.store.LookupQueue(p.Topic.NameBytes(), p.ID); known != nil {
-		q = known
 	}
 	group, topic := p.Group.NameBytes(), p.Topic.NameBytes()
-	if p.Offset > q.Max() && p.Offset > q.Next() {
-		return max(f.ends[q], q.First()), true
-	}
-	if s.pulled.HasServed(group, topic, p.ID) {
+	q := cmp.Or(s.store.LookupQueue(topic, p.ID), unusedQueue)
+	exists := p.Offset <= q.Max() || p.Offset <= q.Next()
+	if exists && s.hasServed(p) {
 		return 0, false
 	}
-	if f.wrote == 0 && !s.store.TopicDeletedAfter(p.Topic.Name(), 0) {
-		return 0, false // the store has had only this history of the queue
-	}
-
-	// A new group may have asked for its start over another connection, such as the VIP channel.
-	// And the broker lacks the positions that it has given if the group has been deleted since, or
-	// if the table of positions is full.
-	excusedAt := max(p.Seeks.last(topic), s.groups.DeletedAt(group))
-	isExcused := excusedAt > 0 && excusedAt >= f.wrote && !s.store.TopicDeletedAfter(p.Topic.Name(), excusedAt)
-	hasRoom := s.pulled.HasRoomFor(p.Account, p.Group.Name(), p.Topic.Name(), p.ID)
 	committed, _ := s.offsets.Query(group, topic, p.ID)
-	fork = max(f.ends[q], q.First())
-	return fork, p.Offset > max(fork, committed) && hasRoom && !isExcused && !s.offsets.IsUndecided(group, topic, p.ID)
+	fork = max((*forks)[q], q.First())
+	if s.offsets.WasAway(group, topic) {
+		fork = max(min(fork, committed), q.First())
+	}
+	if exists && (p.Offset <= max(fork, committed) || s.hasTold(p, q)) {
+		s.offsets.NoteReturn(group, topic)
+		return 0, false
+	}
+	return fork, true
 }
 
 // rewindIfStale makes a pull at a stale position return the offset at which its consumer must
@@ -89,7 +65,7 @@ func (s *Service) rewindIfStale(r *Request, h *wire.PullMessageHeader, lite bool
 	if r.inline && !commits && !lite && h.SysFlag&wire.PullSysFlagLitePull == 0 {
 		return StatusFound
 	}
-	fork, isStale := s.IsStale(&Position{r.Account, r.group, r.topic, r.id, r.Offset, r.Seeks})
+	fork, isStale := s.IsStale(&Position{r.Account, r.group, r.topic, r.id, r.Offset, r.Conn, r.Seeks})
 	if !isStale {
 		return StatusFound
 	}

@@ -282,6 +282,10 @@ func (c *controlCall) process(from sender) {
 func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.Time) *processor.Request {
 	s := c.conn.server
 	nc := c.conn.Net
+	seeks := &c.conn.seeks
+	if c.conn.Port == frontend.PortFast {
+		seeks = &s.o.Fetch.VIPSeeks
+	}
 	return &processor.Request{
 		Cmd:       c.cmd,
 		Conn:      c.conn.ID,
@@ -291,7 +295,7 @@ func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.
 		Context:   c.worker.Context(),
 		Access:    c.access,
 		Forwarded: c.conn.Forwarded,
-		Seeks:     &c.conn.seeks,
+		Seeks:     seeks,
 		Later: func() func(wire.Reply) {
 			end := c.respondLater()
 			misreading := c.conn.misreading(c.cmd)

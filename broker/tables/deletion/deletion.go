@@ -30,6 +30,7 @@ import (
 	"peregrine/broker/pop"
 	"peregrine/broker/state/statelog"
 	"peregrine/broker/stats"
+	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
 	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
@@ -44,6 +45,7 @@ type Options struct {
 	Store   *store.Store
 	Topics  *topics.Table
 	Groups  *groups.Table
+	Clients *clients.Registry
 	Offsets *offsets.Table
 	Pulled  *offsets.Positions
 	Pops    *pop.Service
@@ -225,7 +227,8 @@ func (s *Service) offsetRemoval(group string) (entries []statelog.Entry) {
 // between the deletion and Prune.
 func (s *Service) forgetGroup(name string, cleanOffset bool) *wire.Error {
 	s.o.Stats.RemoveGroup(name)
-	if cleanOffset {
+	// Members that keep pulling would look stale without their positions, and be sent far back.
+	if cleanOffset && s.o.Clients.LookupGroup([]byte(name)) == nil {
 		s.o.Pulled.RemoveGroup(name)
 	}
 	s.o.Lite.Prune()

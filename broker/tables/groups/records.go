@@ -58,14 +58,12 @@ type deletion struct {
 // deleted it. It knows only the latest deletions that this process has applied, which suffices to
 // complete a deletion that a crash or a failover has interrupted.
 func (t *Table) IsDeletedAfter(name string, at message.PhyOffset) bool {
-	return t.Find(name) == nil && t.DeletedAt([]byte(name)) > at
+	return t.Find(name) == nil && t.deletedAt(name) > at
 }
 
-// DeletedAt returns the log offset of the latest known deletion of a group of this name, or 0.
-//
-// hot: 0 allocs.
-func (t *Table) DeletedAt(name []byte) (at message.PhyOffset) {
-	hash := crc32.ChecksumIEEE(name)
+// deletedAt returns the log offset of the latest known deletion of a group of this name, or 0.
+func (t *Table) deletedAt(name string) (at message.PhyOffset) {
+	hash := crc32.ChecksumIEEE([]byte(name))
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for _, d := range t.deletions {

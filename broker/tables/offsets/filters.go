@@ -11,6 +11,7 @@ import (
 type interest struct {
 	filter string
 	read   string // ends with a reset
+	isAway bool   // see away.go
 }
 
 // An interest that is longer than these is saved as none, which only keeps more messages.
@@ -19,12 +20,21 @@ const (
 	readBytesMax   = 64 << 10
 )
 
-// encode returns the filter, and behind a zero byte the rest, if there is any.
-func (i interest) encode() string { return strings.TrimSuffix(i.filter+"\x00"+i.read, "\x00") }
+const awaySuffix = "\x00away"
 
-func decodeInterest(text string) interest {
-	filter, read, _ := strings.Cut(text, "\x00")
-	return interest{filter, read}
+// encode returns the filter, and behind a zero byte the rest, if there is any.
+func (i interest) encode() string {
+	text := i.filter + "\x00" + i.read
+	if i.isAway {
+		return text + awaySuffix
+	}
+	return strings.TrimSuffix(text, "\x00")
+}
+
+func decodeInterest(text string) (i interest) {
+	i.filter, text, _ = strings.Cut(text, "\x00")
+	i.read, i.isAway = strings.CutSuffix(text, awaySuffix)
+	return i
 }
 
 func (i interest) bytes() int64 { return int64(len(i.filter) + len(i.read)) }
@@ -79,7 +89,7 @@ func (t *Table) changeInterest(key string, mode addMode, change func(*interest))
 	next := p.interest
 	change(&next)
 	if added := next.bytes() - p.interest.bytes(); mode == withinLimit && added > 0 && !memory.Fits(p.owner, added) {
-		next = interest{}
+		next = interest{isAway: next.isAway}
 	}
 	if next == p.interest {
 		return

@@ -52,6 +52,7 @@ type pair struct {
 	pressing bool
 	// See activity.go. These are guarded by mu. activeAt is 0 until it is known.
 	isUsed, lacksActivityEntry bool
+	wasAway                    bool // see away.go
 	activeAt                   message.Millis
 	interest                   interest     // see filters.go; changing it requires both locks
 	pulled                     pulledFilter // not in a Table; guarded by mu
@@ -71,6 +72,8 @@ type queueOffset struct {
 	reader uint32 // see Advance; it takes the padding after id
 	offset message.QueueOffset
 	start  message.QueueOffset // the first value of offset in this process
+	// furthest is the highest offset that Advance has stored.
+	furthest message.QueueOffset
 	// emptyFrom is the offset from which consecutive pulls have returned no message; see Skipped.
 	emptyFrom message.QueueOffset
 	// resetClient is the key of reader's client if reader was told of an offset reset, and else 0.
@@ -156,6 +159,7 @@ func (p *pair) advance(id message.QueueID, pull Pull) (known bool) {
 		q.endsWithReset = pull.ResetClient != 0
 		q.endsWithRewind = pull.IsRewind
 		q.offset = pull.Next
+		q.furthest = max(q.furthest, pull.Next)
 		q.reader = pull.Reader
 		p.pulled.note(pull.Filter)
 	}
@@ -183,13 +187,17 @@ func (t *Positions) EndsWithReset(group, topic []byte, id message.QueueID) bool 
 	return q.endsWithReset
 }
 
-// HasServed reports whether a group has pulled a queue from a valid position. It is false after a
-// rewind, because that response may be lost, and the consumer then repeats its stale pull.
+// Served returns the highest offset that a group's pulls have been given in a queue, and the reader
+// of the last pull. The reader is 0 after a rewind, because that response may be lost, and the
+// consumer then repeats its stale pull.
 //
 // hot: 0 allocs.
-func (t *Positions) HasServed(group, topic []byte, id message.QueueID) bool {
-	q, known := t.entry(group, topic, id)
-	return known && q.offset >= 0 && !q.endsWithRewind
+func (t *Positions) Served(group, topic []byte, id message.QueueID) (furthest message.QueueOffset, reader uint32, ok bool) {
+	q, ok := t.entry(group, topic, id)
+	if q.endsWithRewind {
+		q.reader = 0
+	}
+	return q.furthest, q.reader, ok
 }
 
 // Start returns the first position that a group has had in a queue since the broker started.

@@ -3,6 +3,7 @@ package protocols
 import (
 	"testing"
 
+	"peregrine/broker/front/frontend"
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio/faultfs"
 	"peregrine/internal/testutil"
@@ -54,41 +55,82 @@ func TestConsumerOfARecreatedTopicContinuesAtItsStart(t *testing.T) {
 
 func TestConsumerContinuesWhereTheLogWasCut(t *testing.T) {
 	t.Parallel()
-	// The consumer has pulled five messages. The broker has kept three, and stored four more.
+	askForEnd := func(c *Client) { c.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, "") }
+	restart := func(b *Broker, c *Client) *Client {
+		b.Restart(b.Disk)
+		return joinWithTags(b, "a", 1, "*")
+	}
+	otherPulls := func(count int32) func(*Broker, *Client) *Client {
+		return func(b *Broker, c *Client) *Client {
+			h := committingPull(3, 1)
+			h.MaxMsgNums = count
+			joinWithTags(b, "b", 1, "*").Pull(h)
+			return c
+		}
+	}
+	const moved = wire.ResponsePullOffsetMoved
+
+	// The consumer has pulled five messages. The broker has kept three, and stored four more. The
+	// group's offset is 1.
 	for _, c := range []struct {
 		name       string
-		prepare    func(*Client)
+		prepare    func(*Broker, *Client) *Client
 		pull, want int64
 		committed  int64
 		code       wire.ResponseCode
 	}{
-		{name: "finished", pull: 5, committed: 5, code: wire.ResponsePullOffsetMoved, want: 3},
-		{name: "unfinished", pull: 5, committed: 2, code: wire.ResponsePullOffsetMoved, want: 2},
+		{name: "finished", pull: 5, committed: 5, code: moved, want: 3},
+		{name: "unfinished", pull: 5, committed: 2, code: moved, want: 2},
 		{name: "not beyond the cut", pull: 3, committed: 2, want: 7},
-		{name: "sought", pull: 5, committed: 5, want: 7, prepare: func(c *Client) {
-			c.MustCall(wire.RequestSearchOffsetByTimestamp, wire.SearchOffsetRequestHeader{Topic: "T"}, "")
+		{name: "away until a second restart", pull: 5, committed: 5, code: moved, want: 1, prepare: restart},
+		{name: "away until a third restart", pull: 5, committed: 5, code: moved, want: 1, prepare: func(b *Broker, c *Client) *Client {
+			return restart(b, restart(b, c))
 		}},
-		{name: "deleted group", pull: 5, committed: 5, want: 7, prepare: func(c *Client) {
+		{name: "back before a second restart", pull: 5, committed: 5, want: 7, prepare: func(b *Broker, c *Client) *Client {
+			c.Pull(committingPull(3, 1))
+			return restart(b, c)
+		}},
+		{name: "another member has not got as far", pull: 5, committed: 5, code: moved, want: 3, prepare: otherPulls(1)},
+		{name: "another member was given the offset", pull: 5, committed: 2, want: 7, prepare: otherPulls(2)},
+		{name: "has asked for the end", pull: 5, committed: 5, code: moved, want: 3, prepare: func(_ *Broker, c *Client) *Client {
+			askForEnd(c)
+			return c
+		}},
+		{name: "sought", pull: 5, committed: 5, want: 7, prepare: func(_ *Broker, c *Client) *Client {
+			c.MustCall(wire.RequestGetMinOffset, wire.TopicQueueRequestHeader{Topic: "T"}, "")
+			askForEnd(c)
+			return c
+		}},
+		{name: "deleted group", pull: 5, committed: 5, want: 7, prepare: func(_ *Broker, c *Client) *Client {
 			c.Pull(pushPull(3, 1))
 			c.MustCall(wire.RequestDeleteSubscriptionGroup,
 				wire.DeleteSubscriptionGroupRequestHeader{GroupName: "G", CleanOffset: true}, "")
+			return c
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := Start(t, OnDisk(faultfs.New()))
 			sendTagged(b, "o1", "o2", "o3")
-			ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(committingPull(1, 1)), "code 0 next 3 o2 o3")
-			b.Restart(b.Disk)
-			sendTagged(b, "n1", "n2", "n3", "n4")
 			consumer := joinWithTags(b, "a", 1, "*")
+			ExpectPull(t, consumer.Pull(committingPull(0, 0)), "code 0 next 3 o1 o2 o3")
+			testutil.Equal(t, "the group's offset", commitOneway(consumer, 1), "1")
+			consumer = restart(b, consumer)
+			sendTagged(b, "n1", "n2", "n3", "n4")
 			if c.prepare != nil {
-				c.prepare(consumer)
+				consumer = c.prepare(b, consumer)
 			}
 			code, next, _ := PullResult(t, consumer.Pull(committingPull(c.pull, c.committed)))
 			testutil.Equal(t, "the code", code, c.code)
 			testutil.Equal(t, "the next offset", next, c.want)
 		})
 	}
+}
+
+func TestConsumerOfALostStoreContinuesAtTheStart(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	sendTagged(b, "n1", "n2", "n3")
+	ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(committingPull(2, 2)), "code 21 next 0")
 }
 
 // These clients commit before their first heartbeat to the restored broker, and wait for the
@@ -127,4 +169,15 @@ func TestStaleCommitIsNotStoredWhicheverClientSendsIt(t *testing.T) {
 			testutil.Equal(t, "whether the rejection is logged", b.Log.Count("rejected a consumer offset") > 0, c.want != "5")
 		})
 	}
+}
+
+// The Java client before 4.5 asks the VIP port where to start, and pulls from the ordinary port.
+func TestConsumerStartsWhereTheVIPPortHasToldIt(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	sendTagged(b, "o1", "o2")
+	vip := Dial(t, b.Gateway().Bound(frontend.PortFast).String(), wire.EncodingJSON)
+	vip.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, "")
+	sendTagged(b, "n1")
+	ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(pushPull(2, 1)), "code 0 next 3 n1")
 }

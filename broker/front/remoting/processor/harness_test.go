@@ -187,7 +187,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 		Config: b.deps.Config, Topics: b.deps.Topics, Groups: b.deps.Groups, Lite: b.deps.Lite, Locks: b.deps.Locks,
 		Pulled: b.pulled, Pops: b.deps.Pops})
 	b.deps.Deletions = deletion.New(deletion.Options{Log: state, Store: st, Topics: topicTable, Groups: groupTable, Offsets: offsetTable,
-		Pulled: b.pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats,
+		Pulled: b.pulled, Pops: b.deps.Pops, Lite: b.deps.Lite, Stats: b.deps.Stats, Clients: registry,
 		ClearsRetryTopics: b.deps.Config.Get().ClearRetryTopicWhenDeleteTopic})
 	b.deps.Redelivery = redelivery.New(redelivery.Options{Config: b.deps.Config, Store: st, Produce: b, Topics: topicTable,
 		Groups: groupTable, Clients: registry, Offsets: offsetTable, Pops: b.deps.Pops, Delays: b.deps.Delays, IndexLag: b.IndexLag})

@@ -128,7 +128,7 @@ func (s *service) isStaleCommit(r *Request, group *groups.Group, topic *topics.T
 	}
 	id := message.QueueID(h.QueueID)
 	_, isStale := s.Fetch.IsStale(&fetch.Position{Account: r.Access.Account(), Group: group, Topic: topic, ID: id,
-		Offset: message.QueueOffset(h.CommitOffset), Seeks: r.Seeks})
+		Offset: message.QueueOffset(h.CommitOffset), Conn: r.Conn, Seeks: r.Seeks})
 	// A consumer that was sent back goes on committing its old position for some seconds.
 	return isStale || s.Pulled.EndsWithReset(group.NameBytes(), topic.NameBytes(), id)
 }
@@ -251,7 +251,6 @@ func (s *service) allDelayOffsets(*Request) wire.Reply { return success(nil, s.D
 
 // maxOffset serves GET_MAX_OFFSET (30).
 func (s *service) maxOffset(r *Request, h wire.GetMaxOffsetRequestHeader) wire.Reply {
-	r.Seeks.Note([]byte(h.Topic), s.Store.Wrote())
 	return s.queueBound(r, h.Topic, h.QueueID, (*store.Queue).Max)
 }
 
@@ -268,6 +267,7 @@ func (s *service) queueBound(r *Request, topic string, id int32, bound func(*sto
 	offset := int64(0)
 	if q := s.Store.LookupQueue([]byte(topic), message.QueueID(id)); q != nil {
 		offset = int64(bound(q))
+		r.Seeks.Note(q, message.QueueOffset(offset))
 	}
 	return queueResponse(topic, id, wire.OffsetResponseHeader{Offset: offset})
 }
@@ -289,7 +289,6 @@ func (s *service) searchOffset(r *Request, h wire.SearchOffsetRequestHeader) wir
 	if err := s.toPhysical(r, h.Topic, &h.QueueID); err != nil {
 		return err.Reply()
 	}
-	r.Seeks.Note([]byte(h.Topic), s.Store.Wrote())
 	offset := message.QueueOffset(0)
 	q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(h.QueueID))
 	if h.LiteTopic != "" {
@@ -306,6 +305,7 @@ func (s *service) searchOffset(r *Request, h wire.SearchOffsetRequestHeader) wir
 		if isBatched && offset == q.Max() && offset > q.First() {
 			offset = q.BatchStart(offset - 1) // BatchConsumeQueue.getOffsetInQueueByTime never returns the end
 		}
+		r.Seeks.Note(q, offset)
 	}
 	return queueResponse(h.Topic, h.QueueID, wire.OffsetResponseHeader{Offset: int64(offset)})
 }
