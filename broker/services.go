@@ -53,8 +53,7 @@ func (b *Broker) openServices() (err error) {
 	b.fetch = fetch.New(fetch.Options{
 		Config: cfg, Store: b.store, Topics: b.topics, Groups: b.groups, Clients: b.clients, Offsets: b.offsets, Pulled: b.pulled,
 		Polls: b.polls, Stats: b.stats, MemoryBytes: budget.TotalMemory(), Ledgers: b.ledgers,
-		SavedFilters: b.savedFilters,
-		HandOver:     func(p fetch.Passage) (message.QueueOffset, error) { return b.redelivery.HandOver(p) },
+		HandOver: func(p fetch.Passage) (message.QueueOffset, error) { return b.redelivery.HandOver(p) },
 	})
 	b.transactions = b.newTransactions(halves)
 	b.delays, err = delay.Open(delay.Options{

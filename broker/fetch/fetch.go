@@ -42,8 +42,6 @@ type Options struct {
 	Stats       *stats.Table
 	MemoryBytes int64           // physical memory of the machine
 	Ledgers     *budget.Ledgers // optional
-	// SavedFilters is clients.Options.SavedFilters.
-	SavedFilters func(group, topic string) []*filter.Matcher
 	// HandOver is redelivery.Service.HandOver.
 	HandOver func(Passage) (end message.QueueOffset, _ error)
 }
@@ -53,25 +51,24 @@ type Service struct {
 	// VIPSeeks is for all connections to the VIP port, whose clients pull over other connections.
 	VIPSeeks Seeks
 
-	store        *store.Store
-	topics       *topics.Table
-	groups       *groups.Table
-	clients      *clients.Registry
-	offsets      *offsets.Table
-	pulled       *offsets.Positions
-	polls        *longpoll.Table
-	stats        *stats.Table
-	filters      *filter.Cache
-	handOver     func(Passage) (message.QueueOffset, error)
-	savedFilters func(group, topic string) []*filter.Matcher
-	referredAt   atomic.Int64 // steady time; see keepForOthers
-	memoryBytes  int64
-	queues       *budget.Pool                  // see findQueue
-	spareQueues  *account.Slots                // what tenants may add beyond the limit of queues
-	config       atomic.Pointer[config.Config] // replaced as a whole by Configure
-	slave        atomic.Bool                   // see SetSlave
-	rejection    atomic.Pointer[wire.Error]    // see Reject
-	stopping     atomic.Bool                   // see Shutdown
+	store       *store.Store
+	topics      *topics.Table
+	groups      *groups.Table
+	clients     *clients.Registry
+	offsets     *offsets.Table
+	pulled      *offsets.Positions
+	polls       *longpoll.Table
+	stats       *stats.Table
+	filters     *filter.Cache
+	handOver    func(Passage) (message.QueueOffset, error)
+	referredAt  atomic.Int64 // steady time; see keepForOthers
+	memoryBytes int64
+	queues      *budget.Pool                  // see findQueue
+	spareQueues *account.Slots                // what tenants may add beyond the limit of queues
+	config      atomic.Pointer[config.Config] // replaced as a whole by Configure
+	slave       atomic.Bool                   // see SetSlave
+	rejection   atomic.Pointer[wire.Error]    // see Reject
+	stopping    atomic.Bool                   // see Shutdown
 
 	forks atomic.Pointer[map[*store.Queue]message.QueueOffset] // nil until the broker is the master
 
@@ -86,7 +83,7 @@ func New(o Options) *Service {
 	s := &Service{
 		store: o.Store, topics: o.Topics, groups: o.Groups, clients: o.Clients, offsets: o.Offsets, pulled: o.Pulled,
 		polls: o.Polls, stats: o.Stats, filters: filter.NewCache(), memoryBytes: o.MemoryBytes, handOver: o.HandOver,
-		queues: o.Ledgers.Open(budget.Queues), savedFilters: o.SavedFilters,
+		queues:     o.Ledgers.Open(budget.Queues),
 		brokerGets: o.Stats.Item(stats.BrokerGetNums, cluster), userGets: o.Stats.Item(stats.UserGetNums, cluster),
 	}
 	s.spareQueues = account.NewSlots(account.Shares{Limit: s.queues.Max() / queueBytes / 8})

@@ -32,18 +32,18 @@ func (p Passage) FilterOf(v *message.View) (topic string, _ *filter.Matcher) {
 	if p.Member == nil {
 		return p.Queue.Topic(), p.Filter
 	}
-	source, _ := message.GetProperty(v.Properties, message.PropertyRetryTopic)
-	return string(source), retryFilter(p.Member, v.Properties)
+	source, matcher := retryFilter(p.Member, v.Properties)
+	return string(source), matcher
 }
 
-// retryFilter returns a member's filter for the topic from which a retry comes, or nil. A client
-// filters no retries, so a retry would reach a listener that does not expect its tag.
-func retryFilter(member map[string]*filter.Subscription, properties []byte) *filter.Matcher {
-	source, _ := message.GetProperty(properties, message.PropertyRetryTopic)
+// retryFilter returns the topic from which a retry comes and a member's filter for it, or nil. A
+// client filters no retries, so a retry would reach a listener that does not expect its tag.
+func retryFilter(member map[string]*filter.Subscription, properties []byte) (source []byte, _ *filter.Matcher) {
+	source, _ = message.GetProperty(properties, message.PropertyRetryTopic)
 	if s := member[string(source)]; s != nil {
-		return &s.Matcher
+		return source, &s.Matcher
 	}
-	return nil
+	return source, nil
 }
 
 // hot: 0 allocs.

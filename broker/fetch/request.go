@@ -460,7 +460,7 @@ var unfiltered = &filter.NewSubscription(wire.SubscriptionData{SubString: "*"}).
 func (s *Service) mayServeUnfiltered(h *wire.PullMessageHeader, topic *topics.Topic, config *wire.SubscriptionGroupConfig) bool {
 	return h.IsFromGoClient && !s.config.Load().EnablePropertyFilter && config.ConsumeBroadcastEnable &&
 		!s.groups.ReadForbidden(h.ConsumerGroup, topic.Name()) &&
-		(s.savedFilters == nil || s.savedFilters(wire.Borrow(h.ConsumerGroup), topic.Name()) == nil)
+		s.clients.SavedFilters(wire.Borrow(h.ConsumerGroup), topic.Name()) == nil
 }
 
 // suspendOf returns how long the pull may be held.

@@ -108,7 +108,8 @@ func (s *Service) viewSelected(r *Request, offset message.QueueOffset, u store.U
 // valid filter for the topic that it came from.
 func (s *Service) filterFor(r *Request, properties []byte) *filter.Matcher {
 	if r.member != nil && r.readsOwnRetries() {
-		return retryFilter(r.member, properties)
+		_, matcher := retryFilter(r.member, properties)
+		return matcher
 	}
 	name, isRetry := strings.CutPrefix(r.topic.Name(), wire.RetryPrefix)
 	if !isRetry || !s.config.Load().FilterSupportRetry {

@@ -94,8 +94,8 @@ func (m *Matcher) Selects(v *message.View) bool {
 	return m.Parse() == nil && m.Match(v.TagsCode()) && m.MatchProperties(v.Properties)
 }
 
-// Expression returns the type and the text from which Cache.Lookup makes an equal matcher. m must
-// have come from a Cache.
+// Expression returns the type and the text from which Cache.Lookup makes an equal matcher. The text
+// is empty for a subscription that has only hash codes.
 func (m *Matcher) Expression() (expressionType, expression string) {
 	if m.sql != nil {
 		return wire.ExpressionSQL92, m.sql.text

@@ -55,19 +55,50 @@ func (p *search) findOthers() {
 	if p.r.Filter == nil || p.r.Filter.All() {
 		return
 	}
-	p.sub.s.o.Clients.LookupGroup(p.sub.groupName).EachFilter(p.sub.topic, func(conn clients.ConnID, declared *filter.Subscription) {
-		f := p.sub.filters[conn]
-		if f == nil && declared != nil {
-			f = &declared.Matcher
-		}
-		if f != nil && !p.r.Filter.Covers(f) && !slices.Contains(p.others[:min(len(p.others), comparedFiltersMax)], f) {
-			p.others = append(p.others, f)
+	online := p.sub.s.o.Clients.LookupGroup(p.sub.groupName)
+	online.EachFilter(p.sub.topic, func(conn clients.ConnID, declared *filter.Subscription) {
+		if f := p.sub.filters[conn]; f != nil {
+			p.addOthers(f)
+		} else if declared != nil {
+			p.addOthers(&declared.Matcher)
 		}
 	})
+	p.addOthers(online.AbsentFilters(p.sub.topic)...)
+	p.addOthers(p.sub.expectedFilters()...)
 	// The expressions of other members may be unparsed, and too costly for an event loop.
 	if p.mode == store.NonBlocking && slices.ContainsFunc(p.others, (*filter.Matcher).IsSQL) {
 		p.leave(store.ErrWouldBlock)
 	}
+}
+
+// hot: 0 allocs while the members agree.
+func (p *search) addOthers(filters ...*filter.Matcher) {
+	for _, f := range filters {
+		if !p.r.Filter.Covers(f) && !slices.Contains(p.others[:min(len(p.others), comparedFiltersMax)], f) {
+			p.others = append(p.others, f)
+		}
+	}
+}
+
+// expected has the filters that the members had under the previous master, if they differed.
+type expected struct {
+	filters []*filter.Matcher
+	until   message.Millis // steady time, or 0 before the first pop
+}
+
+// expectedFilters returns those filters while their members may still be connecting. The registry
+// of clients cannot tell, because a member may pop before it has sent a heartbeat.
+//
+// hot: 0 allocs after the first call.
+func (sub *subscription) expectedFilters() []*filter.Matcher {
+	e := &sub.expected
+	if e.until == 0 {
+		*e = expected{sub.s.o.Clients.SavedFilters(sub.group, sub.topic), message.SteadyNow() + clients.AbsentFor}
+	}
+	if e.filters != nil && message.SteadyNow() >= e.until {
+		e.filters = nil
+	}
+	return e.filters
 }
 
 // passOver handles the last message of the result, which the pop does not select.

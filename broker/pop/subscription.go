@@ -64,7 +64,8 @@ type subscription struct {
 	owned      map[clients.ConnID]int64           // number of renewed deliveries by owner
 	attempts   map[string]int64                   // number of queues by attempt id
 	filters    map[clients.ConnID]*filter.Matcher // of each member's latest pop
-	taken      chan struct{}                      // if set, the next pop that takes a message closes it; see passOver
+	expected   expected
+	taken      chan struct{} // if set, the next pop that takes a message closes it; see passOver
 	lastPop    message.Millis
 	// Until catchesUpUntil, a search begins at the queue catchesUpAt; see search.noteProgress.
 	catchesUpUntil message.Millis

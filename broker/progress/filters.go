@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"peregrine/broker/filter"
-	"peregrine/broker/tables/clients"
 	"peregrine/internal/message"
 	"peregrine/store"
 )
@@ -29,6 +28,15 @@ func textOf(m *filter.Matcher) string {
 	return ""
 }
 
+// matcherOf is the inverse of textOf. It returns nil for a text that is no filter.
+func (t *Tracker) matcherOf(text string) *filter.Matcher {
+	expressionType, expression, _ := strings.Cut(cmp.Or(text, "TAG:*"), ":")
+	if matcher, rejection := t.Filters.Lookup([]byte(expressionType), []byte(expression)); rejection == nil {
+		return matcher
+	}
+	return nil
+}
+
 // SavedFilters implements clients.Options.SavedFilters.
 func (t *Tracker) SavedFilters(group, topic string) (filters []*filter.Matcher) {
 	saved, _ := t.Offsets.Interest(group, topic)
@@ -37,8 +45,7 @@ func (t *Tracker) SavedFilters(group, topic string) (filters []*filter.Matcher) 
 		return nil
 	}
 	for text := range strings.SplitSeq(texts, severalMark) {
-		expressionType, expression, _ := strings.Cut(cmp.Or(text, "TAG:*"), ":")
-		if matcher, rejection := t.Filters.Lookup([]byte(expressionType), []byte(expression)); rejection == nil {
+		if matcher := t.matcherOf(text); matcher != nil {
 			filters = append(filters, matcher)
 		}
 	}
@@ -52,60 +59,59 @@ func (t *Tracker) SaveFilters() {
 		if online := t.Clients.LookupGroup([]byte(group)); online != nil && online.Subscriptions()[topic] != nil {
 			return // the heartbeats tell of all members
 		}
-		if t.SavedFilters(group, topic) != nil {
-			return // the last pulls of members that have just left must not replace their filters
+		// The last pulls of members that have just left must not replace their filters.
+		if saved, _ := t.Offsets.Interest(group, topic); !strings.HasPrefix(saved, severalMark) {
+			t.Offsets.SetFilter(group, topic, textOf(m))
 		}
-		t.Offsets.SetFilter(group, topic, textOf(m))
 	})
 	all, _, _ := t.Groups.Snapshot()
 	for _, g := range all {
-		online := t.Clients.LookupGroup(g.NameBytes())
-		if online == nil {
-			continue
-		}
-		for topic, s := range online.Subscriptions() {
-			t.Offsets.SetFilter(g.Name(), topic, filterText(online, s))
+		if online := t.Clients.LookupGroup(g.NameBytes()); online != nil {
+			for topic := range online.Subscriptions() {
+				t.Offsets.SetFilter(g.Name(), topic, t.filterText(g.Name(), topic))
+			}
 		}
 	}
 }
 
-// filterText takes the group's subscription to a topic.
-func filterText(online *clients.ConsumerGroup, s *filter.Subscription) string {
-	if online.Broadcasting() {
+// filterText returns the text of what a group's members select in a topic. That is the saved text
+// if the members have not said enough to replace it.
+func (t *Tracker) filterText(group, topic string) string {
+	saved, _ := t.Offsets.Interest(group, topic)
+	online := t.Clients.LookupGroup([]byte(group))
+	if online == nil {
+		return saved
+	}
+	subscription := online.Subscriptions()[topic]
+	switch {
+	case subscription == nil, strings.HasPrefix(saved, severalMark) && online.HasUndeclaredMember():
+		return saved
+	case online.Broadcasting():
+		return ""
+	case !online.MayDiffer():
+		return textOf(&subscription.Matcher)
+	}
+	texts := map[string]bool{}
+	for _, m := range online.Filters(topic) {
+		texts[textOf(m)] = true
+	}
+	if len(texts) < 2 {
 		return ""
 	}
-	if online.MayDiffer() {
-		texts := map[string]bool{}
-		for _, m := range online.Filters(s.Topic) {
-			texts[textOf(m)] = true
-		}
-		if len(texts) < 2 {
-			return ""
-		}
-		return severalMark + strings.Join(slices.Sorted(maps.Keys(texts)), severalMark)
-	}
-	if s.Matcher.All() {
-		return ""
-	}
-	return s.ExpressionType + ":" + s.SubString
+	return severalMark + strings.Join(slices.Sorted(maps.Keys(texts)), severalMark)
 }
 
 // filterOf returns the filter of a group for a topic, or nil if the group may want every message.
 func (t *Tracker) filterOf(group, topic string) *filter.Matcher {
-	text, _ := t.Offsets.Interest(group, topic)
-	if online := t.Clients.LookupGroup([]byte(group)); online != nil && online.Subscriptions()[topic] != nil {
-		text = filterText(online, online.Subscriptions()[topic])
-	}
-	expressionType, expression, hasFilter := strings.Cut(text, ":")
-	if !hasFilter || strings.HasPrefix(text, severalMark) {
+	text := t.filterText(group, topic)
+	if text == "" || strings.HasPrefix(text, severalMark) {
 		return nil
 	}
 	// A filter with a mistake selects nothing, and the corrected consumer will want the messages.
-	matcher, rejection := t.Filters.Lookup([]byte(expressionType), []byte(expression))
-	if rejection != nil || matcher.Parse() != nil {
-		return nil
+	if matcher := t.matcherOf(text); matcher != nil && matcher.Parse() == nil {
+		return matcher
 	}
-	return matcher
+	return nil
 }
 
 // selector returns the function for store.Backlog.Selects. matcher may be nil.

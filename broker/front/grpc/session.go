@@ -288,7 +288,7 @@ func (c *session) end(why pop.Cause) {
 	c.ended.Store(true)
 	c.eachCall((*call).interrupt)
 	c.registering.Lock()
-	c.server.Clients.ConnClosed(c.client.Conn)
+	c.server.Clients.Remove(c.client.Conn)
 	c.registering.Unlock()
 	c.server.Pop.Release(c.client.Conn, why)
 }
@@ -338,7 +338,7 @@ func (c *session) register(change func()) {
 	if leavesProducerGroup || leavesConsumerGroup {
 		// A heartbeat only adds groups. So leave all groups first, and let the heartbeat join the
 		// current groups again.
-		registry.ConnClosed(c.client.Conn)
+		registry.Remove(c.client.Conn)
 	}
 	registry.Heartbeat(beat)
 }

@@ -71,7 +71,20 @@ func (g *ConsumerGroup) Filters(topic string) []*filter.Matcher {
 			filters[&s.Matcher] = true
 		}
 	})
-	return slices.AppendSeq(slices.Clone(g.absentFilters()[topic]), maps.Keys(filters))
+	return slices.AppendSeq(slices.Clone(g.AbsentFilters(topic)), maps.Keys(filters))
+}
+
+// HasUndeclaredMember reports whether a member has sent no subscriptions yet. After a restart of
+// the broker, a gRPC consumer sends them only minutes after its first heartbeat.
+func (g *ConsumerGroup) HasUndeclaredMember() bool {
+	g.mu.RLock()
+	defer g.mu.RUnlock()
+	for _, m := range g.members {
+		if m.Subscriptions == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // NoteRetryPull remembers which member reads a queue of the group's retry topic.

@@ -193,10 +193,8 @@ func (r *Registry) subscribe(g *ConsumerGroup, data *wire.ConsumerData, from *Cl
 	wanted := data.SubscriptionDataSet[:min(len(data.SubscriptionDataSet), TopicsPerGroupMax)]
 	m := g.members[from.Conn]
 	before := m.Subscriptions
-	if isFirst := len(g.Subscriptions()) == 0; isFirst && r.savedFilters != nil {
-		for _, s := range wanted {
-			g.rememberAbsent(s.Topic, r.savedFilters(g.name, s.Topic)...)
-		}
+	if len(g.Subscriptions()) == 0 {
+		r.expectSavedMembers(g, wanted)
 	}
 	g.declare(m, wanted)
 	r.warnOnConflict(g, from)

@@ -29,10 +29,17 @@ func (r *Registry) Unregister(conn ConnID, producerGroup, consumerGroup string) 
 	r.notifyGroups(changed)
 }
 
-// ConnClosed removes a connection from all its groups and notifies the remaining members.
+// ConnClosed is Remove for a client that may connect again; see absent.go.
 func (r *Registry) ConnClosed(conn ConnID) {
 	r.change.Lock()
 	r.noteLostMembers(conn)
+	r.change.Unlock()
+	r.Remove(conn)
+}
+
+// Remove takes a connection out of all its groups and notifies the remaining members.
+func (r *Registry) Remove(conn ConnID) {
+	r.change.Lock()
 	changed := r.leaveAll(conn)
 	r.change.Unlock()
 	r.notifyGroups(changed)

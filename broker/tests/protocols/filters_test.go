@@ -206,6 +206,55 @@ func TestOrderedReceiveWaitsForTheMemberThatSelectsAMessage(t *testing.T) {
 	testutil.Equal(t, "the receive after the other member has left", IDs(<-held), "p1#1")
 }
 
+func TestReceiverThatIsSlowToConnectAfterARestartMissesNothing(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, WithGRPC(), lasting, OnDisk(faultfs.New()))
+		b.AddTopic("T", "", 1)
+		declare := func(tag string) {
+			settings := Subscribing("G", "T", "")
+			settings.GetSubscription().Subscriptions[0].Expression = receiveOfTags(tag).FilterExpression
+			b.DialGRPC(tag).Settings(settings)
+		}
+		consume := func(tag, want string) {
+			t.Helper()
+			c := b.DialGRPC(tag)
+			Expect(c, pb.Code_OK, c.AckMessage, AckOf("G", c.ExpectIDs(receiveOfTags(tag), want)...))
+		}
+		declare("p")
+		declare("r")
+		sendTagged(b, "p0")
+		consume("p", "p0#1")
+		time.Sleep(20 * time.Second)
+
+		b.Restart(b.Disk)
+		sendTagged(b, "r1", "x1", "p1")
+		consume("p", "p1#1")
+		time.Sleep(30 * time.Second)
+		consume("r", "r1#1")
+
+		// One member has declared its filter again, and the other only sends heartbeats.
+		declare("p")
+		refund := b.DialGRPC("r")
+		beat := &pb.HeartbeatRequest{Group: Named("G"), ClientType: pb.ClientType_SIMPLE_CONSUMER}
+		for range 7 {
+			Expect(refund, pb.Code_OK, refund.Heartbeat, beat)
+			time.Sleep(10 * time.Second)
+		}
+		b.Restart(b.Disk)
+		sendTagged(b, "r2", "p2")
+		consume("p", "p2#1")
+		consume("r", "r2#1")
+
+		// A member that stays away no longer holds up the other member.
+		time.Sleep(50 * time.Second)
+		sendTagged(b, "r3", "p3")
+		consume("p", "p3#1")
+		sendTagged(b, "r4")
+		consume("r", "r4#1")
+	})
+}
+
 func TestMessageThatAClientWouldDropOrMistakeReachesItsMember(t *testing.T) {
 	t.Parallel()
 	for name, send := range map[string]func(b *Broker, old *Client){
