@@ -108,6 +108,31 @@ func TestSlaveRelaysTheMastersRequests(t *testing.T) {
 	awaitMembers(master)
 }
 
+// A slave cannot copy a message for the member that selects it.
+func TestSlaveRefersADividedGroupToTheMasterAndThenMakesItPause(t *testing.T) {
+	t.Parallel()
+	master, slave := Start(t, AsReplica(), With("slaveReadEnable=true")).Pair()
+	master.Admin.MustSend(SendHeader("T", 0, "TAGS\x01refund\x02"), []byte("m"))
+	groups := []string{"billing", "audit"}
+	for _, group := range groups {
+		master.Admin.MustCall(wire.RequestUpdateAndCreateSubscriptionGroup, nil, fmt.Sprintf(`{"groupName":%q}`, group))
+	}
+	awaitSync(slave)
+	testutil.Eventually(t, "the slave has the groups", func() bool { return slave.Parts().Groups.Find("audit") != nil })
+	paid, refund := slave.Connect(), slave.Connect()
+	for _, group := range groups {
+		paid.Join(group, "old", "T", "paid", 1)
+		refund.Join(group, "new", "T", "refund", 1)
+	}
+	for _, want := range []wire.ResponseCode{wire.ResponsePullRetryImmediately, wire.ResponseSystemError} {
+		for _, group := range groups {
+			h := PullHeader("T", 0, 0, "paid")
+			h.ConsumerGroup = []byte(group)
+			testutil.Equal(t, "the code for "+group, wire.ResponseCode(paid.Pull(h).Code), want)
+		}
+	}
+}
+
 func TestSlaveReadsStayLocal(t *testing.T) {
 	t.Parallel()
 	for _, local := range []bool{true, false} {

@@ -61,7 +61,6 @@ type Service struct {
 	stats       *stats.Table
 	filters     *filter.Cache
 	handOver    func(Passage) (message.QueueOffset, error)
-	referredAt  atomic.Int64 // steady time; see keepForOthers
 	memoryBytes int64
 	queues      *budget.Pool                  // see findQueue
 	spareQueues *account.Slots                // what tenants may add beyond the limit of queues
@@ -192,7 +191,7 @@ const memberNameBytes = 280
 // hot: 0 allocs once the group is known.
 func (s *Service) notePosition(r *Request, res *Result) {
 	pull := offsets.Pull{From: r.Offset, Next: res.Next, IsEmpty: res.Messages == 0, IsRewind: r.rewound != StatusFound,
-		Reader: uint32(r.Conn)}
+		AsksAgain: res.Status == StatusNoMatchedMessage && res.Next == r.Offset, Reader: uint32(r.Conn)}
 	if res.Status == StatusOffsetReset || pull.IsRewind {
 		pull.ResetClient = s.clients.ClientKey(r.group.Name(), r.Conn)
 	}

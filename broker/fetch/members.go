@@ -111,8 +111,7 @@ func (s *Service) keepForOthers(r *Request, mode store.ReadMode, res *Result) er
 // referToMaster sends the consumer to the master. While that is down, the consumer comes back at
 // once, and only an error makes it pause.
 func (s *Service) referToMaster(r *Request, res *Result) error {
-	const pauseMin = 20 // ms
-	if now := int64(message.SteadyNow()); now-s.referredAt.Swap(now) < pauseMin {
+	if s.pulled.WasAskedAgain(r.group.NameBytes(), r.topic.NameBytes(), r.id, r.Offset) {
 		return wire.NewError(wire.ResponseSystemError, "the group's members have different filters, so this queue waits for the master")
 	}
 	r.AskAgain(res)

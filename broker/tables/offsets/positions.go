@@ -82,6 +82,8 @@ type queueOffset struct {
 	endsWithReset bool
 	// endsWithRewind means that the last response has sent a stale consumer back.
 	endsWithRewind bool
+	// wasAskedAgain means that the last response has told the consumer to repeat its pull.
+	wasAskedAgain bool
 }
 
 // search returns the index that a queue has in p.offsets, or would have. The caller holds p.mu.
@@ -116,6 +118,7 @@ type Pull struct {
 	From, Next message.QueueOffset
 	IsEmpty    bool   // the response has no message
 	IsRewind   bool   // the response sends a stale consumer back
+	AsksAgain  bool   // the response tells the consumer to repeat its pull
 	Reader     uint32 // the lower half of its connection's id
 	// ResetClient identifies the client if the response tells of an offset reset, and is else 0.
 	ResetClient uint32
@@ -158,6 +161,7 @@ func (p *pair) advance(id message.QueueID, pull Pull) (known bool) {
 		}
 		q.endsWithReset = pull.ResetClient != 0
 		q.endsWithRewind = pull.IsRewind
+		q.wasAskedAgain = pull.AsksAgain
 		q.offset = pull.Next
 		q.furthest = max(q.furthest, pull.Next)
 		q.reader = pull.Reader
@@ -185,6 +189,12 @@ func (t *Positions) Reader(group, topic []byte, id message.QueueID) (reader, res
 func (t *Positions) EndsWithReset(group, topic []byte, id message.QueueID) bool {
 	q, _ := t.entry(group, topic, id)
 	return q.endsWithReset
+}
+
+// WasAskedAgain reports whether the last response has told a group to repeat its pull at an offset.
+func (t *Positions) WasAskedAgain(group, topic []byte, id message.QueueID, offset message.QueueOffset) bool {
+	q, _ := t.entry(group, topic, id)
+	return q.wasAskedAgain && q.offset == offset
 }
 
 // Served returns the highest offset that a group's pulls have been given in a queue, and the reader
