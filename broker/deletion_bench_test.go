@@ -11,10 +11,9 @@ import (
 	"peregrine/wire"
 )
 
-// BenchmarkDeletion deletes one topic or one group among many. Only the store's state file, which
-// lists every queue, should make that cost more than among few. Each of the other topics has a
-// queue and a group with offsets and a retry topic. The disk is simulated, because the syncs of a
-// real disk would hide the rest.
+// BenchmarkDeletion deletes one topic or one group among many. That should cost no more than
+// among few. Each of the other topics has a queue and a group with offsets and a retry topic. The
+// disk is simulated, because the syncs of a real disk would hide the rest.
 func BenchmarkDeletion(b *testing.B) {
 	for _, count := range []int{1000, 10_000} {
 		s := Start(b, With(AsyncFlush), WithOptions(broker.Options{Logger: slog.New(slog.DiscardHandler)}))

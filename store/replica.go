@@ -160,7 +160,7 @@ func (s *Store) DeleteQueue(q *Queue) error {
 	if _, err := s.queues.Seal([]*Queue{q}); err != nil {
 		return fmt.Errorf("store: delete queue: %w", err)
 	}
-	return s.removeQueues([]*Queue{q})
+	return s.removeQueues([]*Queue{q}, noTombstone)
 }
 
 // DeleteTopicBefore applies a topic deletion that the master has made at or after log offset at.
@@ -188,5 +188,5 @@ func (s *Store) DeleteTopicBefore(topic string, at message.PhyOffset) error {
 	if err != nil {
 		return fmt.Errorf("store: delete topic: %w", err)
 	}
-	return s.removeQueues(queues)
+	return s.removeQueues(queues, noTombstone)
 }

@@ -29,6 +29,17 @@ func (s *Store) saveStateThrottled() {
 	}
 }
 
+// saveStateAfterDeletion takes deleted queues out of the state file. Otherwise recovery would miss
+// them after a crash, and scan the whole log. The file lists every queue, so it is left as it is if
+// recovery can tell from a tombstone that the file is older than the deletion.
+func (s *Store) saveStateAfterDeletion(tombstone message.PhyOffset) {
+	s.stateMu.Lock()
+	defer s.stateMu.Unlock()
+	if tombstone < s.savedEnd {
+		s.saveStateLocked(true)
+	}
+}
+
 // saveClockSteps saves new clock steps. Recovery finds only those after the checkpoint by itself.
 func (s *Store) saveClockSteps() {
 	s.stateMu.Lock()
@@ -42,6 +53,7 @@ func (s *Store) saveClockSteps() {
 func (s *Store) saveStateLocked(running bool) (isComplete bool) {
 	path := filepath.Join(s.set.Root, datadir.StateName)
 	st, err := s.stateOf(running)
+	s.savedEnd = st.End
 	// A full disk has no room for a second file, but the old file still has its blocks. If a crash
 	// tears the write, the checksum fails, which is no worse than a missing file.
 	overwrite := func() error {

@@ -56,9 +56,10 @@ type Store struct {
 	kvQueues   *kvqueue.FS // nil if the queues are in files
 	lightQueue atomic.Pointer[func(name []byte) *Queue]
 
-	stateMu   sync.Mutex       // serializes writes of the state file
-	savedStep format.ClockStep // the newest in the state file; guarded by stateMu
-	lastState time.Time        // last periodic write; guarded by stateMu
+	stateMu   sync.Mutex        // serializes writes of the state file
+	savedStep format.ClockStep  // the newest in the state file; guarded by stateMu
+	savedEnd  message.PhyOffset // of the log in the state file; guarded by stateMu
+	lastState time.Time         // last periodic write; guarded by stateMu
 
 	deleteMu sync.RWMutex // held exclusively to delete queues
 	onDelete hooks[func([]*Queue) error]

@@ -54,7 +54,7 @@ func (s *Store) DeleteTopic(topic string) error {
 		// yet.
 		return err
 	}
-	return s.removeQueues(queues)
+	return s.removeQueues(queues, mark.At)
 }
 
 // FinishTakeover declares that all topics which have no queue and are not in listed were deleted
@@ -242,7 +242,7 @@ func (s *Store) CleanExpiredQueues(keep func(topic string) bool) (deleted []*Que
 	if err != nil {
 		return nil, fmt.Errorf("store: delete expired queues: %w", err)
 	}
-	return expired, s.removeQueues(expired)
+	return expired, s.removeQueues(expired, noTombstone)
 }
 
 // ErrProtected is matched by the error of a command that Protect has prevented.
@@ -277,13 +277,14 @@ func (s *Store) Topics() []string {
 // fails the deletion.
 func (s *Store) OnDelete(remove func([]*Queue) error) { s.onDelete.add(remove) }
 
-// removeQueues deletes sealed queues and updates the state file. Otherwise recovery would miss them
-// after a crash and scan the whole log.
-func (s *Store) removeQueues(queues []*Queue) error {
+const noTombstone message.PhyOffset = -1
+
+// removeQueues deletes sealed queues. tombstone is the offset of their topic's tombstone.
+func (s *Store) removeQueues(queues []*Queue, tombstone message.PhyOffset) error {
 	for _, remove := range s.onDelete.all() {
 		if err := remove(queues); err != nil {
 			return err
 		}
 	}
-	return s.queues.Delete(queues, func() { s.saveState(true) })
+	return s.queues.Delete(queues, func() { s.saveStateAfterDeletion(tombstone) })
 }

@@ -10,6 +10,7 @@ import (
 
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
+	"peregrine/internal/testutil"
 	"peregrine/store/datadir"
 	"peregrine/store/format"
 	"peregrine/store/internal/base"
@@ -223,4 +224,28 @@ func TestCleanExpiredQueues(t *testing.T) {
 	}
 	sendAll(t, a.s, "Old", "z", 1, true)
 	expectBodies(t, a.s, "Old", "z0")
+}
+
+// A deletion leaves the state file as it is, because that file lists every queue.
+func TestCrashAfterADeletionNeedsNoFullScan(t *testing.T) {
+	fsys := faultfs.New()
+	set := storetest.Settings("/s")
+	s := openTest(t, fsys, set)
+	sendAll(t, s, "T", "old", 30, true)
+	sendAll(t, s, "Other", "other", 3, true)
+	closeTest(t, s, true)
+	s = openTest(t, fsys, set)
+	sendAll(t, s, "T", "later", 1, true)
+	if err := s.DeleteTopic("T"); err != nil {
+		t.Fatal(err)
+	}
+	sendAll(t, s, "T", "new", 2, true)
+	fsys = fsys.Kill()
+	s.abandon()
+
+	s = openTest(t, fsys, set)
+	defer s.abandon()
+	testutil.Equal(t, "whether the start has scanned the whole log", s.Recovery().FullScan, false)
+	mustDispatch(t, s, s.Recovery().RedispatchFrom)
+	expectBodies(t, s, "T", "new0", "new1")
 }
