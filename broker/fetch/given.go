@@ -40,9 +40,13 @@ func (s *Service) hasServed(p *Position) bool {
 //
 // hot: 0 allocs.
 func (s *Service) hasTold(p *Position, q *store.Queue) bool {
-	isTold := p.Seeks.covers(q, p.Offset) || s.VIPSeeks.covers(q, p.Offset)
+	isTold := p.Seeks.covers(q, p.Offset) || s.sharedSeeks.covers(q, p.Offset)
 	return isTold || !s.pulled.HasRoomFor(p.Account, p.Group.Name(), p.Topic.Name(), p.ID)
 }
+
+// SharedSeeks is for offsets that a consumer may use on another connection: those of the VIP port,
+// which serves no pulls, and the resets that the broker pushes to all members.
+func (s *Service) SharedSeeks() *Seeks { return &s.sharedSeeks }
 
 // seeksMax is the least number of queues that a Seeks remembers.
 const seeksMax = 1024

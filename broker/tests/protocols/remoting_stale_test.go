@@ -181,3 +181,16 @@ func TestConsumerStartsWhereTheVIPPortHasToldIt(t *testing.T) {
 	sendTagged(b, "n1")
 	ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(pushPull(2, 1)), "code 0 next 3 n1")
 }
+
+func TestMemberFollowsAResetThatWasPushedToIt(t *testing.T) {
+	t.Parallel()
+	b := Start(t, With("useServerSideResetOffset=false"))
+	b.Connect().CreateTopic("T", 1)
+	sendTagged(b, "o1", "o2")
+	member := joinWithTags(b, "a", 1, "*")
+	testutil.Equal(t, "the group's offset", commitOneway(member, 0), "0")
+	reset := wire.ResetOffsetRequestHeader{Topic: "T", Group: "G", Timestamp: -1, IsForce: true}
+	b.Connect().MustCall(wire.RequestInvokeBrokerToResetOffset, reset, "")
+	sendTagged(b, "n1")
+	ExpectPull(t, joinWithTags(b, "b", 1, "*").Pull(committingPull(2, 2)), "code 0 next 3 n1")
+}

@@ -159,10 +159,12 @@ func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, q
 		if !ok {
 			return failure(wire.ResponseSystemError, "THe consumer group <"+names.Quote(h.Group)+"> not exist")
 		}
-		target := search.in(s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id)))
+		q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id))
+		target := search.in(q)
 		if !h.IsForce {
 			target = min(target, int64(committed))
 		}
+		s.Fetch.SharedSeeks().Note(q, message.QueueOffset(target))
 		table[s.messageQueue(h.Topic, id)] = target
 	}
 	if err := search.err(); err != nil {
