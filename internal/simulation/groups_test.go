@@ -60,6 +60,7 @@ type liveGroup struct {
 	// list.
 	beganWithReset bool
 	pulled         map[topicQueue]*pulledQueue
+	pullingMembers int        // that have ever joined
 	lostPops       []*lostPop // in the order in which they began
 	// These are for retries_test.go. converted is the end of the last change of its kind.
 	converted, skipped                          time.Time

@@ -57,6 +57,7 @@ type fault struct {
 	crash    bool // a process may have ended in the middle of its work
 	handover bool // a master has given up its role as planned
 	failsIO  bool // so even a clean stop may not save everything
+	events   int  // how many stops, crashes and the like have become this fault
 	// Sends that were acknowledged after losesAfter may be gone, and so may the pops and acks after
 	// undoesAfter. Each is zero if nothing is.
 	losesAfter, undoesAfter time.Time
@@ -78,6 +79,7 @@ func (h *history) disturb(f fault) {
 	present := h.faults[len(h.faults)-1]
 	present.crash = present.crash || f.crash
 	present.handover = present.handover || f.handover
+	present.events++
 	present.failsIO = present.failsIO || f.failsIO
 	present.savedBeforeBlackout = earliestSet(present.savedBeforeBlackout, f.savedBeforeBlackout)
 	present.losesAfter = earliestSet(present.losesAfter, f.losesAfter)
@@ -156,9 +158,10 @@ func (h *history) mayBeUndone(request interval) bool {
 	})
 }
 
+const saveTime = 2 * time.Second
+
 // mayBeUnsaved is the same for a committed offset, which reaches the log only after a while.
 func (h *history) mayBeUnsaved(request interval) bool {
-	const saveTime = 2 * time.Second
 	saved := interval{request.began, request.ended.Add(saveTime)}
 	return h.mayBeUndone(saved) || h.faultSince(saved.began, func(f *fault) bool { return f.crash && !saved.endedBefore(f.began) })
 }

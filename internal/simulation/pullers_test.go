@@ -59,6 +59,7 @@ func (a *app) startPulling() {
 		ConsumeType: "CONSUME_PASSIVELY", MessageModel: "CLUSTERING", ConsumeFromWhere: "CONSUME_FROM_FIRST_OFFSET",
 		SubscriptionDataSet: []wire.SubscriptionData{own, retries}}}}
 	a.pullers = map[topicQueue]*puller{}
+	g.pullingMembers++
 	a.spawn(a.keepRegistered)
 	for pause := time.Duration(0); a.await(a.membersChanged, pause) && !a.leaving; {
 		pause = rebalanceInterval
@@ -163,9 +164,12 @@ func (p *puller) run() {
 	delete(p.pullers, p.topicQueue)
 }
 
-// hasOffset is false after a fault that has shortened the queue. No broker can keep a consumer that
-// has read the lost messages from skipping their successors, so it is taken to have restarted.
-func (p *puller) hasOffset() bool { return p.offset >= 0 && !p.faultSince(p.since, losesSends) }
+// hasOffset is false if a fault may have shortened the queue, unless the puller's application is
+// the only member that its group has had. The broker cannot recognise a stale position that it has
+// given to another member again, so such a consumer is taken to have restarted.
+func (p *puller) hasOffset() bool {
+	return p.offset >= 0 && (p.group.pullingMembers == 1 || !p.faultSince(p.since, losesSends))
+}
 
 // step makes one pull and processes its messages. It reports whether the next may follow at once.
 func (p *puller) step() bool {

@@ -118,6 +118,10 @@ func (p *puller) checkAdvance(pull interval, records []record, next int64) {
 	if next >= passed || !p.hasOffset() {
 		return
 	}
+	if reason := p.mayLookStale(); reason != nil {
+		p.allowed[reason.name]++
+		return
+	}
 	q := p.queueHistory()
 	before := len(q.rewinds)
 	q.rewinds = slices.DeleteFunc(q.rewinds, p.mayBeUnsaved)
@@ -131,6 +135,26 @@ func (p *puller) checkAdvance(pull interval, records []record, next int64) {
 	}
 	q.rewinds = append(q.rewinds, pull)
 	p.counts[followedResets]++
+}
+
+// mayLookStale returns why the broker may take the puller's position to be from before its queue
+// became shorter, or nil.
+func (p *puller) mayLookStale() *allowance {
+	valid := latest(p.since, p.lastPull.began)
+	if p.faultSince(valid, losesSends) {
+		return shorterQueue
+	}
+	// The broker saves a pull after a while, like a commit.
+	events := 0
+	for _, f := range p.faults {
+		if !f.endedBefore(valid.Add(-saveTime)) {
+			events += f.events
+		}
+	}
+	if events > 1 {
+		return awayForARun
+	}
+	return nil
 }
 
 // checkCopy fails if a group pulls more copies of a message from its retry topic than there were
