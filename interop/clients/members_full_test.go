@@ -237,6 +237,29 @@ func TestRunningConsumerFollowsARecreatedTopic(t *testing.T) {
 	}, append([]string{"lite-5.5.0"}, allClients...)...)
 }
 
+// The broker must not take the offset that such a consumer has asked for to be a stale position.
+func TestNewGroupStartsAtTheEndOfAnOldQueue(t *testing.T) {
+	eachClient(t, expiringAtOnce, func(r *memberRun) {
+		r.admin("topic create T --queues 4")
+		r.put("t", "expired", 4, 4)
+		r.deleteFirstLogFile()
+		history := r.put("t", "history", 8, 4)
+		r.join("a", "*")
+		round := 0
+		interop.Await(r.t, "a new message from each queue", func() error {
+			round++
+			bodies := r.put("t", fmt.Sprint("new", round, "-"), 4, 4)
+			time.Sleep(time.Second)
+			got := r.received("a")
+			isMissing := func(body string) bool { return !slices.Contains(got, body) }
+			return interop.Unless(!slices.ContainsFunc(bodies, isMissing), "it has got %v", got)
+		})
+		if got := r.received("a"); slices.ContainsFunc(got, func(body string) bool { return slices.Contains(history, body) }) {
+			r.t.Errorf("the new group has got old messages: %v", got)
+		}
+	}, append([]string{"lite-5.5.0", "push-5.5.0-proxy", "push-4.9.4-slave"}, remotingClients...)...)
+}
+
 func TestRunningConsumerFollowsARestoredStore(t *testing.T) {
 	eachClient(t, interop.Conf{"mappedFileSizeCommitLog": "1048576"}, func(r *memberRun) {
 		t, store := r.t, r.broker.StoreDir()

@@ -62,23 +62,29 @@ func TestPromiseAcknowledgedMessageSurvivesAKill(t *testing.T) {
 	}, allClients...)
 }
 
+var expiringAtOnce = interop.Conf{"mappedFileSizeCommitLog": "1048576", "maxMessageSize": "65536", "fileReservedTime": "0"}
+
+// deleteFirstLogFile needs the settings expiringAtOnce.
+func (r *memberRun) deleteFirstLogFile() {
+	r.admin("topic create filler --queues 1")
+	firstLogFile := filepath.Join(r.broker.StoreDir(), "commitlog", "00000000000000000000")
+	interop.Await(r.t, "retention", func() error {
+		r.admin("produce filler " + strings.Repeat("x", 60_000))
+		r.call(wire.RequestDeleteExpiredCommitLog, nil, "")
+		return interop.Unless(!interop.FileExists(firstLogFile), "the first log file is still there")
+	})
+}
+
 func TestPromiseBacklogSurvivesRetention(t *testing.T) {
-	conf := interop.Conf{"mappedFileSizeCommitLog": "1048576", "maxMessageSize": "65536", "fileReservedTime": "0"}
-	eachClient(t, conf, func(r *memberRun) {
+	eachClient(t, expiringAtOnce, func(r *memberRun) {
 		r.admin("topic create T --queues 2")
-		r.admin("topic create filler --queues 1")
 		r.join("before", "*")
 		r.awaitAll("before", r.put("t", "consumed", 2, 2))
 		r.expectOutput("group lag G", "total lag: 0")
 		r.do("stop before")
 
 		backlog := r.put("t", "backlog", 20, 2)
-		firstLogFile := filepath.Join(r.broker.StoreDir(), "commitlog", "00000000000000000000")
-		interop.Await(r.t, "retention", func() error {
-			r.admin("produce filler " + strings.Repeat("x", 60_000))
-			r.call(wire.RequestDeleteExpiredCommitLog, nil, "")
-			return interop.Unless(!interop.FileExists(firstLogFile), "the log file with the backlog is still there")
-		})
+		r.deleteFirstLogFile()
 
 		r.join("after", "*")
 		r.awaitAll("after", backlog)
