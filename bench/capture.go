@@ -14,11 +14,14 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
+	"peregrine/bench/cpuprofile"
 	"peregrine/internal/loop"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const (
@@ -29,13 +32,17 @@ const (
 
 // capture fetches profiles from a broker's /debug/pprof/ during a run.
 type capture struct {
-	dir, addr string
+	dir, addr string             // without dir, only the CPU profile is fetched
 	tls       func() *tls.Config // nil for plaintext
 	user      wire.Credentials
 	done      chan error
 	// cpu is the CPU profile, once the capture is done. It is kept in memory because the file in
 	// dir could be left from an earlier run.
 	cpu []byte
+	// cpuTime returns the CPU time of the broker's process, or 0. used is its growth during the
+	// profile.
+	cpuTime func() time.Duration
+	used    time.Duration
 }
 
 // beginCapture starts the profiles that the options ask for. It returns nil if there will be none.
@@ -44,23 +51,48 @@ func (r *run) beginCapture(ctx context.Context, rep *Report) (*capture, error) {
 	if o.ProfileDir == "" {
 		return nil, nil
 	}
-	if err := os.MkdirAll(o.ProfileDir, 0o755); err != nil {
+	c, err := newCapture(o, r.targets[0])
+	if errors.Is(err, errNoHTTPPort) {
+		rep.profileMissing = "no profile: " + err.Error()
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	c.begin(ctx, o.Warmup, max(1, min(int(cmp.Or(o.profileFor, o.Duration).Seconds()), profileSecondsMax)))
+	return c, nil
+}
+
+var errNoHTTPPort = errors.New("the broker names no HTTP port on this machine; if it is peregrine, set --profile-http")
+
+func newCapture(o *Options, t *target) (*capture, error) {
+	if err := os.MkdirAll(cmp.Or(o.ProfileDir, "."), 0o755); err != nil {
 		return nil, fmt.Errorf("--profile: %w", err)
 	}
 	addr := o.ProfileHTTP
-	if t := r.targets[0]; addr == "" && isLocal(t.ap.Addr()) {
+	if addr == "" && isLocal(t.ap.Addr()) {
 		// Find the HTTP port automatically only for a broker on this machine, because the request
 		// for a profile may carry a password in clear text.
 		settings, _ := brokerSettings(t.control)
 		addr = localHTTPAddr(settings["peregrine.http"])
 	}
 	if addr == "" {
-		rep.profileMissing = "no profile: the broker names no HTTP port on this machine; if it is peregrine, set --profile-http"
-		return nil, nil
+		return nil, errNoHTTPPort
 	}
-	c := &capture{dir: o.ProfileDir, addr: addr, tls: o.Security.TLS, user: cmp.Or(o.ProfileUser, o.Security.Credentials)}
-	c.begin(ctx, o.Warmup, max(1, min(int(cmp.Or(o.profileFor, o.Duration).Seconds()), profileSecondsMax)))
-	return c, nil
+	broker := t.endpoint
+	return &capture{dir: o.ProfileDir, addr: addr, tls: o.Security.TLS, user: cmp.Or(o.ProfileUser, o.Security.Credentials),
+		cpuTime: func() time.Duration { return broker.cpuTime(o.Security) }}, nil
+}
+
+// cpuTime asks over a new connection, because the run uses its own meanwhile.
+func (t endpoint) cpuTime(s client.Security) time.Duration {
+	c, err := t.dialControl(s)
+	if err != nil {
+		return 0
+	}
+	defer c.close()
+	_, info, _ := runtimeInfo(c)
+	used, _ := strconv.ParseInt(info[cpuKey], 10, 64)
+	return time.Duration(used)
 }
 
 // isLocal reports whether addr belongs to this machine.
@@ -91,16 +123,17 @@ func localHTTPAddr(setting string) string {
 
 // wait returns once the profiles are saved. It returns the summary of the CPU profile even if
 // another one has failed.
-func (c *capture) wait() (*Profile, error) {
+func (c *capture) wait() (*cpuprofile.Profile, error) {
 	failed := <-c.done
 	if c.cpu == nil {
 		return nil, failed
 	}
-	summary, err := readProfile(bytes.NewReader(c.cpu))
+	summary, err := cpuprofile.Read(bytes.NewReader(c.cpu))
 	if err != nil {
-		err = fmt.Errorf("profile cpu: %w", err)
+		return nil, errors.Join(failed, fmt.Errorf("profile cpu: %w", err))
 	}
-	return summary, errors.Join(failed, err)
+	summary.Used = c.used
+	return summary, failed
 }
 
 // begin starts profiling in the background after the delay from.
@@ -114,6 +147,10 @@ func (c *capture) begin(ctx context.Context, from time.Duration, seconds int) {
 		ctx, cancel := context.WithTimeout(ctx, time.Duration(seconds)*time.Second+profileSlack)
 		defer cancel()
 		sampled := map[string]string{"profile": "cpu", "block": "block", "mutex": "mutex"}
+		if c.dir == "" {
+			sampled = map[string]string{"profile": "cpu"}
+		}
+		before := c.cpuTime()
 		fetched := make(chan error, len(sampled))
 		for what, name := range sampled {
 			go func() { fetched <- c.fetch(ctx, fmt.Sprint(what, "?seconds=", seconds), name) }()
@@ -122,7 +159,13 @@ func (c *capture) begin(ctx context.Context, from time.Duration, seconds int) {
 		for range sampled {
 			all = errors.Join(all, <-fetched)
 		}
-		c.done <- errors.Join(all, c.fetch(ctx, "heap", "heap"))
+		if before > 0 {
+			c.used = max(c.cpuTime()-before, 0)
+		}
+		if c.dir != "" {
+			all = errors.Join(all, c.fetch(ctx, "heap", "heap"))
+		}
+		c.done <- all
 	}()
 }
 
@@ -153,6 +196,9 @@ func (c *capture) fetch(ctx context.Context, what, name string) error {
 	}
 	if name == "cpu" {
 		c.cpu = body
+	}
+	if c.dir == "" {
+		return nil
 	}
 	return os.WriteFile(filepath.Join(c.dir, name+".pprof"), body, 0o644)
 }

@@ -10,15 +10,14 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/cpuprofile/profiletest"
 	"peregrine/internal/exit"
 )
 
 func TestProfilesAreSavedWithReport(t *testing.T) {
 	profiles := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.RequestURI() == "/debug/pprof/profile?seconds=1" {
-			long := cpuProfile(exampleStacks)
-			long.Scale(1e8) // so that each cost has enough samples to be printed
-			_ = long.Write(w)
+			_ = profiletest.Of(profiletest.Example, 1e8).Write(w) // so that each cost has enough samples to be printed
 			return
 		}
 		fmt.Fprint(w, r.URL.Path, " ", r.FormValue("seconds"))

@@ -79,7 +79,7 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 			addWorkload(sweep, sweepCommand(m.name, &m))
 		}
 	}
-	cmd.AddCommand(sweep, compare, planCommand(), neighboursCommand(), relayCommand())
+	cmd.AddCommand(runCommand(), sweep, compare, planCommand(), profileCommand(), neighboursCommand(), relayCommand())
 	return cmd
 }
 
@@ -88,16 +88,24 @@ func addWorkload(parent, workload *cobra.Command) {
 	parent.AddCommand(workload)
 }
 
-// withRun completes cmd as a command that takes only flags and calls run. The first signal cancels
-// ctx, so that partial results are reported; the second terminates the process.
+// withRun is withArguments for a command that takes only flags.
 func withRun(cmd *cobra.Command, run func(ctx context.Context, stdout, stderr io.Writer) error) *cobra.Command {
+	return withArguments(cmd, func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+		if len(args) > 0 {
+			return usageErrorf("unexpected argument %q (see --help)", args[0])
+		}
+		return run(ctx, stdout, stderr)
+	})
+}
+
+// withArguments completes cmd as a command that calls run. The first signal cancels ctx, so that
+// partial results are reported; the second terminates the process.
+func withArguments(cmd *cobra.Command, run func(ctx context.Context, args []string, stdout, stderr io.Writer) error) *cobra.Command {
 	cmd.Flags().SortFlags = false
 	cmd.SilenceErrors = true
 	cmd.SilenceUsage = true
+	cmd.Args = cobra.ArbitraryArgs
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if len(args) > 0 {
-			return commandError(cmd, usageErrorf("unexpected argument %q (see --help)", args[0]))
-		}
 		ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 		defer stop()
 		context.AfterFunc(ctx, stop)
@@ -107,7 +115,7 @@ func withRun(cmd *cobra.Command, run func(ctx context.Context, stdout, stderr io
 		signal.Notify(brokenPipe, syscall.SIGPIPE)
 		defer signal.Stop(brokenPipe)
 		stdout := &errWriter{w: cmd.OutOrStdout()}
-		err := run(ctx, stdout, cmd.ErrOrStderr())
+		err := run(ctx, args, stdout, cmd.ErrOrStderr())
 		if stdout.err != nil && (err == nil || errors.Is(err, errChecksFailed)) {
 			err = fmt.Errorf("the report is incomplete: %w", stdout.err)
 		}

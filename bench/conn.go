@@ -126,7 +126,7 @@ func (c *conn) keepRegistered(o *Options, now int64) {
 	if c.h2 != nil {
 		c.callHeartbeat(o)
 	} else if c.registersFilter(o) {
-		c.writeHeartbeat(o, opaqueHeartbeat)
+		c.writeHeartbeat(o, opaqueUntracked)
 	}
 }
 

@@ -3,6 +3,8 @@ package bench
 import (
 	"fmt"
 	"math"
+
+	"peregrine/bench/workload"
 )
 
 // consumeKind selects the behavior of a run's consumers.
@@ -63,8 +65,8 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 				}
 			}
 		})
-		if r.opts.pops() {
-			result.Reordered = 0 // POP promises no order
+		if !r.opts.keepsOrder() {
+			result.Reordered = 0
 		}
 	}
 	return results
@@ -156,7 +158,9 @@ func (rep *Report) validateConsume(r *run, warn, fail func(format string, args .
 		if g.Corrupt > 0 {
 			fail("group %s received %d corrupt messages, or messages that its filter excludes", g.Name, g.Corrupt)
 		}
-		if g.Reordered > 0 {
+		if g.Reordered > 0 && r.opts.Kind == workload.Ordered {
+			fail("group %s received %d ordered messages out of order", g.Name, g.Reordered)
+		} else if g.Reordered > 0 {
 			warn("group %s received %d messages out of order", g.Name, g.Reordered)
 		}
 		if g.Foreign > 0 && !g.Lagging {

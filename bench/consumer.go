@@ -13,14 +13,15 @@ import (
 // clients, it keeps one request in flight for each of its polls. pull.go, pop.go and grpc.go have
 // the requests of each protocol.
 type consumer struct {
-	group   *group
-	cursors []*cursor // the group's cursors at this connection's broker
-	name    *string   // of the group in the present pass
-	pass    uint64
-	polls   []poll
-	ready   []int32 // indexes of the polls that are due for a request, oldest first
-	acks    int     // acknowledgements in flight
-	counts  consumed
+	group    *group
+	cursors  []*cursor // the group's cursors at this connection's broker
+	name     *string   // of the group in the present pass
+	pass     uint64
+	polls    []poll
+	ready    []int32 // indexes of the polls that are due for a request, oldest first
+	acks     int     // acknowledgements in flight
+	counts   consumed
+	listener listener
 
 	// Scratch space, so that a message costs no allocation.
 	view  message.View
@@ -174,6 +175,7 @@ func (w *worker) retry(now int64) {
 	for _, c := range w.consumers {
 		k := c.consumer
 		k.followPass()
+		w.sendDueAcks(c, now)
 		for i := range k.polls {
 			if p := &k.polls[i]; p.retryNs > now {
 				w.nextRetryNs = min(w.nextRetryNs, p.retryNs)
@@ -280,7 +282,7 @@ func (w *worker) nextRecord(c *conn, p *poll, records []byte, now int64) (rest [
 	default:
 		m.body = nil // from another producer, so it has no stamp
 	}
-	w.arrive(c, &m, now)
+	w.arrive(c, &m, w.process(c, p, m.queue, now))
 	return records[v.Size:], true
 }
 

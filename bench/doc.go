@@ -34,6 +34,9 @@
 // profile.go measure the broker's CPU time and where it goes, and spikes.go explains the worst
 // latencies. [Run] leaves its topics and groups behind; a command deletes them, in cleanup.go.
 //
+// streams.go runs the streams of a file from package workload, each as a run of its own. kinds.go,
+// listener.go and phases.go have what only those streams use. Package cpuprofile reads profiles.
+//
 // neighbours.go runs a small application (application.go) against a broker and a control
 // (relay.go) at once, while other threads put a load on the broker (neighbour.go).
 //

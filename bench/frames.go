@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 
+	"peregrine/bench/workload"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -93,6 +95,10 @@ type frameSpec struct {
 	userProperties int
 	hasAmount      bool // as a property
 	isGRPC         bool
+
+	kind    workload.Kind
+	delay   time.Duration
+	content []byte // of the body, or nil for any
 }
 
 // newFrames builds the templates. salt must be unique within the process.
@@ -100,6 +106,7 @@ func newFrames(spec frameSpec, host message.Host, pid int, salt uint32) (*frames
 	f := &frames{binary: spec.encoding == wire.EncodingBinary, ids: message.NewUniqIDGen(host, pid, salt), keySalt: salt,
 		size: spec.bodyBytes, queues: spec.queues * len(spec.topics), bodies: []int{0}}
 	f.body = filler(spec.bodyBytes)
+	copy(f.body, spec.content)
 	if spec.compresses() {
 		f.plain = compressible(spec.bodyBytes, spec.compress)
 		f.body = compressed(f.plain)
@@ -165,6 +172,15 @@ func (s frameSpec) properties(amount int64) []byte {
 	}
 	for i := range s.userProperties {
 		p = message.AppendProperty(p, fmt.Sprint("attribute", i), fmt.Sprintf("value-%014d", i))
+	}
+	switch s.kind {
+	case workload.Ordered:
+		p = message.AppendProperty(p, message.PropertyShardingKey, "bench")
+	case workload.Delayed:
+		p = message.AppendProperty(p, message.PropertyTimerDelayMs, strconv.FormatInt(s.delay.Milliseconds(), 10))
+	case workload.Transactional:
+		p = message.AppendProperty(p, message.PropertyTransactionPrepared, "true")
+		p = message.AppendProperty(p, message.PropertyProducerGroup, s.group)
 	}
 	return p
 }
@@ -322,6 +338,9 @@ func appendSendFrame(dst []byte, s frameSpec, q int, properties []byte) []byte {
 	sysFlag := int32(0)
 	if s.compresses() {
 		sysFlag = sysFlagZlib
+	}
+	if s.kind == workload.Transactional {
+		sysFlag |= message.SysFlagTransactionPrepared
 	}
 	return wire.AppendSendRequestV2(dst, s.encoding, opaqueSentinel, 0, &wire.SendMessageHeader{
 		ProducerGroup:         []byte(s.group),

@@ -55,7 +55,7 @@ func (r *run) newGroups() {
 	o := &r.opts
 	for number := range o.Groups {
 		g := &group{number: number, cursors: map[*target][]*cursor{}, passEnded: make(chan struct{}, 1)}
-		g.lags = o.consumes == consumeArriving && o.Backlog > 0 && number == o.Groups-1
+		g.lags = o.consumes == consumeArriving && o.Backlog > 0 && number >= o.Groups-o.laggingGroups
 		g.name.Store(new(r.groupName(number, 0)))
 		r.groups = append(r.groups, g)
 	}
@@ -170,7 +170,7 @@ func (r *run) prepareName(g *group, name string) error {
 	r.preparing.Lock()
 	defer r.preparing.Unlock()
 	for _, t := range r.targets {
-		if err := createGroup(t, name, r.opts.cleanup); err != nil {
+		if err := createGroup(t, name, &r.opts); err != nil {
 			return err
 		}
 	}
@@ -220,6 +220,7 @@ func (w *worker) arrive(c *conn, m *arrival, now int64) {
 		isFirst = w.arriveFromRun(c, m.queue, s, now)
 	case !isStamped || isIntact:
 		counts.foreign++
+		w.cur.foreign++
 	}
 	if m.isCorrupt || lacksStamp || (isStamped && !isIntact) {
 		counts.corrupt++
@@ -274,8 +275,9 @@ func (w *worker) arriveFromRun(c *conn, queue int, s stamp, now int64) (isFirst 
 	w.owed--
 	w.lastArrivalNs = now
 	if s.intendedNs >= r.warmNs && !c.consumer.group.lags && !r.isDelayed(s.stream) {
-		w.cur.record(w.cur.delivery, now-s.intendedNs)
-		w.slow.add(span{s.intendedNs, now})
+		dueNs := s.intendedNs + int64(r.opts.Delay)
+		w.cur.record(w.cur.delivery, now-dueNs)
+		w.slow.add(span{dueNs, now})
 		if log := r.opts.deliveries; log != nil {
 			log.add(r.timeOf(s.intendedNs), time.Duration(now-s.intendedNs))
 		}

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
+	"peregrine/bench/workload"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -29,6 +30,7 @@ const (
 	methodSend      = "SendMessage"
 	methodReceive   = "ReceiveMessage"
 	methodAck       = "AckMessage"
+	methodCommit    = "EndTransaction"
 
 	grpcPort = "8081" // the default of both brokers
 	// callTimeout is longer than the 3 s of the SDKs, because a slow call is a result, not an
@@ -129,7 +131,7 @@ func (c *conn) callSettings(o *Options) {
 }
 
 func (c *conn) callHeartbeat(o *Options) {
-	c.h2.start(&call{method: methodHeartbeat, opaque: opaqueHeartbeat, timeout: callTimeout},
+	c.h2.start(&call{method: methodHeartbeat, opaque: opaqueUntracked, timeout: callTimeout},
 		&pb.HeartbeatRequest{Group: c.groupResource(), ClientType: c.clientType(o)})
 }
 
@@ -159,7 +161,7 @@ func (o *Options) grpcFilter() *pb.FilterExpression {
 }
 
 // callSend sends the next message of f to the topic of c.queue.
-func (c *conn) callSend(f *frames, opaque int32, bornMs int64, s stamp) {
+func (c *conn) callSend(o *Options, f *frames, opaque int32, bornMs int64, s stamp) {
 	system := &pb.SystemProperties{BornTimestamp: timestamppb.New(time.UnixMilli(bornMs)), BornHost: "bench",
 		BodyEncoding: pb.Encoding_IDENTITY, MessageType: pb.MessageType_NORMAL}
 	m := &pb.Message{Topic: &pb.Resource{Name: c.target.topicOf(c.queue)}, SystemProperties: system, UserProperties: map[string]string{}}
@@ -173,7 +175,15 @@ func (c *conn) callSend(f *frames, opaque int32, bornMs int64, s stamp) {
 			system.Keys = []string{text}
 		case message.PropertyTags:
 			system.Tag = &text
-		case message.PropertyWait: // gRPC always waits
+		case message.PropertyShardingKey:
+			system.MessageType = pb.MessageType_FIFO
+			system.MessageGroup = &c.clientID
+		case message.PropertyTimerDelayMs:
+			system.MessageType = pb.MessageType_DELAY
+			system.DeliveryTimestamp = timestamppb.New(time.UnixMilli(bornMs).Add(o.Delay))
+		case message.PropertyTransactionPrepared:
+			system.MessageType = pb.MessageType_TRANSACTION
+		case message.PropertyWait, message.PropertyProducerGroup: // gRPC always waits, and has no such groups
 		default:
 			m.UserProperties[wire.Borrow(name)] = text
 		}
@@ -221,6 +231,9 @@ func (w *worker) readResponse(c *conn, own *call, encoded []byte, now int64) (er
 		var result pb.HeartbeatResponse
 		err = proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(encoded, &result)
 		own.status = result.Status
+		if own.method == methodSend && w.run.opts.Kind == workload.Transactional {
+			err = cmp.Or(err, c.callCommit(own, encoded))
+		}
 	}
 	return err
 }
@@ -256,11 +269,16 @@ func (w *worker) received(c *conn, i int32, m *pb.Message, now int64) {
 	if system.GetBodyEncoding() == pb.Encoding_GZIP {
 		a.body = nil // from another producer, so it has no stamp
 	}
-	w.arrive(c, &a, now)
-	if opaque, ok := c.addAck(i); ok {
+	w.arrive(c, &a, w.process(c, &k.polls[i], a.queue, now))
+	acknowledge := func(opaque int32) {
 		entry := &pb.AckMessageEntry{MessageId: system.GetMessageId(), ReceiptHandle: system.GetReceiptHandle()}
 		c.h2.start(&call{method: methodAck, opaque: opaque, timeout: callTimeout},
 			&pb.AckMessageRequest{Group: c.groupResource(), Topic: m.Topic, Entries: []*pb.AckMessageEntry{entry}})
+	}
+	if w.run.opts.Processing > 0 {
+		c.ackLater(i, acknowledge)
+	} else if opaque, ok := c.addAck(i); ok {
+		acknowledge(opaque)
 	}
 }
 

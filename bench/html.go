@@ -10,6 +10,7 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 
+	"peregrine/bench/cpuprofile"
 	"peregrine/internal/uplot"
 )
 
@@ -31,7 +32,8 @@ type page struct {
 	Failures []string
 	Lines    []pageLine
 	Points   []pagePoint // of a sweep
-	Flame    *flameNode
+	Phases   []PhaseResult
+	Flame    *cpuprofile.Frame
 	CPUNs    float64 // per message, or 0
 }
 
@@ -132,7 +134,7 @@ func pageOf(rs *runs) *page {
 // setFlame shows the profile of a run, if there was such a run and it has a profile.
 func (p *page) setFlame(rep *Report) {
 	if rep != nil && rep.Profile != nil {
-		p.Flame = rep.Profile.flame
+		p.Flame = rep.Profile.Flame
 		p.CPUNs = rep.cpuPerMessage()
 	}
 }
@@ -145,11 +147,12 @@ func (p *page) add(t table.Writer) {
 
 func (p *page) write(w io.Writer) error {
 	data, err := json.Marshal(struct {
-		Lines  []pageLine  `json:"lines"`
-		Points []pagePoint `json:"points"`
-		Flame  *flameNode  `json:"flame"`
-		CPUNs  float64     `json:"cpuNs"`
-	}{p.Lines, p.Points, p.Flame, p.CPUNs})
+		Lines  []pageLine        `json:"lines"`
+		Points []pagePoint       `json:"points"`
+		Phases []PhaseResult     `json:"phases"`
+		Flame  *cpuprofile.Frame `json:"flame"`
+		CPUNs  float64           `json:"cpuNs"`
+	}{p.Lines, p.Points, p.Phases, p.Flame, p.CPUNs})
 	if err != nil {
 		return err
 	}

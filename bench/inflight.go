@@ -12,7 +12,7 @@ const (
 // These requests have fixed opaques, and no entry in the table of their connection.
 const (
 	opaqueGreeting  = 1 // a request that must succeed before the load can use a new connection
-	opaqueHeartbeat = 2
+	opaqueUntracked = 2 // a heartbeat or a commit, of which only a failure counts
 )
 
 type requestKind uint8

@@ -1,8 +1,10 @@
 package bench
 
-import "cmp"
+import (
+	"cmp"
 
-import hdr "github.com/HdrHistogram/hdrhistogram-go"
+	hdr "github.com/HdrHistogram/hdrhistogram-go"
+)
 
 // interval holds a worker's statistics between two boundaries. Counts are in messages unless noted
 // and belong to the interval in which the event occurred. Latencies are recorded only for messages
@@ -18,6 +20,8 @@ type interval struct {
 	unmatched uint64 // responses that matched no request
 	pulls     uint64 // completed pulls
 	received  uint64 // by consumers, of all groups
+	owed      uint64 // the deliveries that the acknowledged messages call for
+	foreign   uint64 // deliveries of messages that this run has not sent
 	errors    tally
 
 	ackedBytes    uint64 // bodies, as sent
@@ -97,6 +101,8 @@ func (iv *interval) add(from *interval) {
 	iv.unmatched += from.unmatched
 	iv.pulls += from.pulls
 	iv.received += from.received
+	iv.owed += from.owed
+	iv.foreign += from.foreign
 	iv.ackedBytes += from.ackedBytes
 	iv.receivedBytes += from.receivedBytes
 	iv.written += from.written

@@ -47,14 +47,6 @@ const (
 	stallRecordedAfter = 100 * time.Millisecond // a broker records a stall about 50 ms after its end
 )
 
-// Limits of the CPU profile that a report summarizes.
-const (
-	cpuProfileBytesMax = 8 << 20 // after decompression
-	profileFramesMax   = 1 << 20 // in all stacks
-	stackDepthMax      = 256     // outer frames beyond it are dropped
-	functionBytesMax   = 512     // longer names are cut
-)
-
 const (
 	readBufferBytes = 256 << 10 // per connection; grows for a larger response
 	writeSoftBytes  = 1 << 20   // unsent bytes of one connection above which no further frame is composed

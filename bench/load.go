@@ -19,49 +19,84 @@ import (
 // ends, the partial result is reported as interrupted. An error means that there is no result;
 // failed checks are listed in Report.Failures instead.
 func Run(ctx context.Context, opts Options, notes io.Writer) (*Report, error) {
-	if err := opts.check(); err != nil {
+	r := newRun(opts, time.Now())
+	defer r.close()
+	if err := r.prepare(ctx, notes); err != nil {
 		return nil, err
 	}
-	r := &run{opts: opts, base: time.Now()}
-	r.baseMs = r.base.UnixMilli()
-	r.id = uint32(r.base.UnixNano() >> 10)
+	if err := r.connect(ctx); err != nil {
+		return nil, err
+	}
+	if opts.Started != nil {
+		opts.Started()
+	}
+	return r.measure(ctx, newProgress(notes))
+}
+
+// newRun returns a run whose clock begins at base.
+func newRun(opts Options, base time.Time) *run {
+	return &run{opts: opts, base: base, baseMs: base.UnixMilli(), id: uint32(time.Now().UnixNano() >> 10)}
+}
+
+func (r *run) close() {
+	for _, w := range r.workers {
+		w.disconnectAll()
+	}
+	for _, t := range r.targets {
+		t.close()
+	}
+}
+
+// prepare creates the topics, the groups and the backlog.
+func (r *run) prepare(ctx context.Context, notes io.Writer) error {
+	o := &r.opts
+	if err := o.check(); err != nil {
+		return err
+	}
 	topicExists, err := r.findTargets(notes)
+	if err == nil {
+		err = r.checkProcess()
+	}
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := r.checkProcess(); err != nil {
-		return nil, err
-	}
-	rep := &Report{Conditions: conditionsOf(&opts)}
-	if opts.ProbeDir != "" {
-		rep.Conditions.Probe, err = ProbeDevice(opts.ProbeDir)
+	r.report = &Report{Conditions: conditionsOf(o)}
+	if o.ProbeDir != "" {
+		r.report.Conditions.Probe, err = ProbeDevice(o.ProbeDir)
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
 
 	r.newGroups()
-	for _, t := range r.targets {
-		defer t.close()
+	mayLackTopics := !topicExists || o.Topics > 1 // the name server was asked only for the first topic
+	r.offsetsBefore, err = r.prepareBrokers(r.report, mayLackTopics && isBenchTopic(o.Topic), notes)
+	if err != nil || o.consumes == consumeNothing {
+		return err
 	}
-	mayLackTopics := !topicExists || opts.Topics > 1 // the name server was asked only for the first topic
-	offsetsBefore, err := r.prepareBrokers(rep, mayLackTopics && isBenchTopic(opts.Topic), notes)
-	if err != nil {
-		return nil, err
-	}
-	if opts.consumes != consumeNothing {
-		if err := r.prepareConsumers(ctx, notes); err != nil {
-			return nil, err
-		}
-	}
+	return r.prepareConsumers(ctx, notes)
+}
 
-	out, err := r.recordLoad(ctx, rep, notes)
+// connect opens the connections of the load.
+func (r *run) connect(ctx context.Context) (err error) {
+	r.workers, err = r.startWorkers()
+	for began := time.Now(); errors.Is(err, errNoRoute) && time.Since(began) < routeWaitMax && ctx.Err() == nil; {
+		time.Sleep(time.Second)
+		r.workers, err = r.startWorkers()
+	}
+	return err
+}
+
+// measure runs the load, and completes the report.
+func (r *run) measure(ctx context.Context, seen *progress) (*Report, error) {
+	rep := r.report
+	out, err := r.recordLoad(ctx, rep, seen)
 	if err != nil {
 		return nil, err
 	}
-	if opts.CheckDispatch {
+	if r.opts.CheckDispatch {
 		over := r.timeOf(out.lastResponseNs)
-		rep.Dispatch, err = watchDispatch(ctx, r.targets, offsetsBefore, out.ackedTotal, over)
+		rep.Dispatch, err = watchDispatch(ctx, r.targets, r.offsetsBefore, out.ackedTotal, over)
 		if err != nil {
 			return nil, fmt.Errorf("--check-dispatch: %w", err)
 		}
@@ -82,6 +117,7 @@ func (r *run) findTargets(notes io.Writer) (topicExists bool, err error) {
 		r.targets = []*target{t}
 	}
 	if err != nil {
+		r.targets = nil
 		return false, err
 	}
 	for _, connections := range []int{o.Connections, o.PullConnections} {
@@ -109,7 +145,7 @@ func (r *run) prepareBrokers(rep *Report, createTopic bool, notes io.Writer) (of
 		if err := prepareTopics(t, o, createTopic, notes); err != nil {
 			return 0, err
 		}
-		if err := prepareGroups(t, r.groupNames(), o.cleanup); err != nil {
+		if err := prepareGroups(t, r.groupNames(), o); err != nil {
 			return 0, err
 		}
 		broker.Queues = t.queues
@@ -179,7 +215,7 @@ func (r *run) prepareConsumers(ctx context.Context, notes io.Writer) error {
 }
 
 // recordLoad runs the load with the histogram log and the profiles that the options ask for.
-func (r *run) recordLoad(ctx context.Context, rep *Report, notes io.Writer) (*outcome, error) {
+func (r *run) recordLoad(ctx context.Context, rep *Report, seen *progress) (*outcome, error) {
 	o := &r.opts
 	var log *histogramLog
 	if o.HistogramFile != "" {
@@ -198,7 +234,7 @@ func (r *run) recordLoad(ctx context.Context, rep *Report, notes io.Writer) (*ou
 	if err != nil {
 		return nil, err
 	}
-	out, err := r.load(ctx, log, newProgress(notes))
+	out, err := r.load(ctx, log, seen)
 	if err != nil {
 		return nil, err
 	}
@@ -280,6 +316,7 @@ func Fill(ctx context.Context, o Options, count int) error {
 	o.Groups = 0
 	o.Backlog = 0
 	o.Rate = 0
+	o.Shape = nil
 	o.Delayed = 0
 	o.ProbeDir = ""
 	o.HistogramFile = ""

@@ -182,7 +182,10 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 			fs.AddFlag(f)
 		}
 	})
-	encoding := fs.String("encoding", "json", "header encoding of Remoting's sends and pulls: json or binary")
+	encoding := new("json")
+	if !slices.Contains(omit, "encoding") {
+		fs.StringVar(encoding, "encoding", *encoding, "header encoding of Remoting's sends and pulls: json or binary")
+	}
 	setSecurity := securityFlags(fs, &o.Security)
 	return func() (_ Options, err error) {
 		o.Encoding, err = encodingOf(*encoding)
@@ -201,18 +204,27 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 	}
 }
 
+const roundsUsage = "number of runs; several are reported as median, minimum and maximum"
+
+func checkRounds(rounds int, o *Options) error {
+	writesFiles := o.HistogramFile != "" || o.ProfileDir != ""
+	isOutOfRange := rounds < 1 || rounds > roundsMax
+	if isOutOfRange || (rounds > 1 && writesFiles) {
+		return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
+	}
+	return nil
+}
+
 func (m *mode) command() *cobra.Command {
 	rounds := 1
 	var out outputs
 	cmd := &cobra.Command{Use: m.name, Short: m.summary}
 	fs := cmd.Flags()
 	options := m.bindFlags(fs, nil)
-	fs.IntVar(&rounds, "rounds", rounds, "number of runs; several are reported as median, minimum and maximum")
+	fs.IntVar(&rounds, "rounds", rounds, roundsUsage)
 	return withWorkload(cmd, options, &out, func(ctx context.Context, o Options, stdout, stderr io.Writer) error {
-		writesFiles := o.HistogramFile != "" || o.ProfileDir != ""
-		isOutOfRange := rounds < 1 || rounds > roundsMax
-		if isOutOfRange || (rounds > 1 && writesFiles) {
-			return usageErrorf("--rounds %d: expected 1 to %d, and 1 with --hdr or --profile", rounds, roundsMax)
+		if err := checkRounds(rounds, &o); err != nil {
+			return err
 		}
 		if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
 			return usageErrorf("--hdr %s: the file is already named for another report; give each report its own file", hdr)

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"peregrine/bench/cpuprofile"
+
 	"github.com/jedib0t/go-pretty/v6/table"
 )
 
@@ -22,12 +24,12 @@ type NeighboursReport struct {
 
 // NeighbourRun is one round beside one neighbour.
 type NeighbourRun struct {
-	Name        string            `json:"name"`    // of the Neighbour
-	Seconds     float64           `json:"seconds"` // that the latencies cover
-	Application ApplicationResult `json:"application"`
-	Control     ApplicationResult `json:"control"`
-	Neighbour   NeighbourLoad     `json:"neighbour"`
-	Profile     *Profile          `json:"profile,omitempty"` // with --profile
+	Name        string              `json:"name"`    // of the Neighbour
+	Seconds     float64             `json:"seconds"` // that the latencies cover
+	Application ApplicationResult   `json:"application"`
+	Control     ApplicationResult   `json:"control"`
+	Neighbour   NeighbourLoad       `json:"neighbour"`
+	Profile     *cpuprofile.Profile `json:"profile,omitempty"` // with --profile
 
 	application *Report
 }
@@ -103,7 +105,7 @@ func (rep *NeighboursReport) page() *page {
 		Facts: last.application.conditions()}
 	p.add(rep.table())
 	if last.Profile != nil {
-		p.Flame = last.Profile.flame
+		p.Flame = last.Profile.Flame
 		p.Results.add("the flame graph is from the run beside the neighbour %q", last.Name)
 	}
 	for _, r := range rep.Runs {

@@ -9,6 +9,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"peregrine/bench/workload"
 	"peregrine/broker/filter"
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
@@ -95,6 +96,14 @@ type Options struct {
 	// the histograms are merged each second, and that takes a core for several milliseconds.
 	OmitsSeries bool
 
+	// The following come from a workload file; see workload.Stream.
+
+	Kind          workload.Kind
+	Delay         time.Duration
+	Processing    time.Duration
+	Shape         workload.Shape
+	laggingGroups int // how many of the last groups read Backlog beside the producers
+
 	// The following have no flags. They are for the workloads of interop/compare.
 
 	TopicNames []string // if set, replaces the names that Topic and Topics give
@@ -129,7 +138,7 @@ func DefaultOptions() Options {
 		Mode: "send", Addr: "127.0.0.1:10911", Protocol: ProtocolPull, Topic: DefaultTopic, Topics: 1, Group: wire.BenchGroup,
 		Queues: 8, Connections: 4, Inflight: 32, MaxInflight: 10_000,
 		Size: 128, Batch: 1, Tags: "TagA", Encoding: wire.EncodingJSON, PullConnections: 4, PullBatch: 32, DelayLevel: 1,
-		Warmup: 2 * time.Second, Duration: 10 * time.Second, Drain: 10 * time.Second,
+		Kind: workload.Normal, laggingGroups: 1, Warmup: 2 * time.Second, Duration: 10 * time.Second, Drain: 10 * time.Second,
 	}
 }
 
@@ -306,7 +315,7 @@ func (o *Options) frameSpec(t *target) frameSpec {
 	return frameSpec{
 		encoding: o.Encoding, group: o.Group, topics: o.topicNames(), brokerName: t.brokerName, queues: t.queues,
 		bodyBytes: o.Size, batch: o.Batch, tags: o.Tags, keys: o.Keys, key: o.Key, delayLevel: o.delayLevel(), compress: o.Compression,
-		userProperties: o.Properties, hasAmount: o.isSQL(), isGRPC: o.Protocol == ProtocolGRPC,
+		userProperties: o.Properties, hasAmount: o.isSQL(), isGRPC: o.Protocol == ProtocolGRPC, kind: o.Kind, delay: o.Delay,
 	}
 }
 

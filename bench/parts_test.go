@@ -7,10 +7,12 @@ import (
 	"math"
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 	"pgregory.net/rapid"
 
+	"peregrine/bench/cpuprofile"
 	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
@@ -392,4 +394,13 @@ func (t *tally) sum() (n uint64) {
 		n += r.count
 	}
 	return n
+}
+
+func TestCostsWithFewSamplesAreNotPrinted(t *testing.T) {
+	top := []cpuprofile.Cost{{Function: "often", Share: 10.0 / 34}, {Function: "once", Share: 1.0 / 34}}
+	rep := &Report{Profile: &cpuprofile.Profile{Sampled: 340 * time.Millisecond, Top: top}}
+	text := rep.costTable().Render()
+	if !strings.Contains(text, "often") || strings.Contains(text, "once") || !strings.Contains(text, "too few samples") {
+		t.Errorf("the table is:\n%s", text)
+	}
 }

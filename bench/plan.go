@@ -17,6 +17,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 
+	"peregrine/bench/cpuprofile"
 	"peregrine/internal/stagetime"
 )
 
@@ -30,16 +31,16 @@ type capacity struct {
 	Limit *Limit `json:"limit,omitempty"`
 
 	// These are measured.
-	Cores           *float64          `json:"cores,omitempty"` // that the broker has used
-	Busy            map[Stage]float64 `json:"busy,omitempty"`  // see BrokerCPU.Busy
-	Response        *Latency          `json:"response"`
-	Delivery        *Latency          `json:"delivery,omitempty"`
-	NetworkIn       float64           `json:"networkIn"` // see Report
-	NetworkOut      float64           `json:"networkOut"`
-	LogBytes        float64           `json:"logBytes"`                  // CommitLog growth per message
-	ConnectionBytes *float64          `json:"connectionBytes,omitempty"` // anonymous memory of an idle connection; needs --pid
-	QueueMemory     *float64          `json:"queueMemory,omitempty"`     // anonymous memory of a queue with a message
-	Profile         *Profile          `json:"profile,omitempty"`
+	Cores           *float64            `json:"cores,omitempty"` // that the broker has used
+	Busy            map[Stage]float64   `json:"busy,omitempty"`  // see BrokerCPU.Busy
+	Response        *Latency            `json:"response"`
+	Delivery        *Latency            `json:"delivery,omitempty"`
+	NetworkIn       float64             `json:"networkIn"` // see Report
+	NetworkOut      float64             `json:"networkOut"`
+	LogBytes        float64             `json:"logBytes"`                  // CommitLog growth per message
+	ConnectionBytes *float64            `json:"connectionBytes,omitempty"` // anonymous memory of an idle connection; needs --pid
+	QueueMemory     *float64            `json:"queueMemory,omitempty"`     // anonymous memory of a queue with a message
+	Profile         *cpuprofile.Profile `json:"profile,omitempty"`
 
 	Calculated *calculation `json:"calculated,omitempty"`
 	Warnings   []string     `json:"warnings,omitempty"`

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"peregrine/bench/workload"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -63,7 +64,8 @@ func (c *conn) writePop(o *Options, p *poll, opaque int32, nowMs int64) {
 	h := &c.consumer.pop.header
 	*h = wire.PopMessageRequestHeader{ConsumerGroup: *c.consumer.name, Topic: c.target.topicOf(p.queue), QueueID: -1,
 		MaxMsgNums: int32(o.PullBatch), InvisibleTime: cmp.Or(o.Invisible, invisibleTime).Milliseconds(),
-		PollTime: o.pollTime().Milliseconds(), BornTime: nowMs, ExpType: o.expression.ExpressionType, Exp: o.expression.SubString}
+		PollTime: o.pollTime().Milliseconds(), BornTime: nowMs, ExpType: o.expression.ExpressionType, Exp: o.expression.SubString,
+		Order: o.Kind == workload.Ordered}
 	c.writeRequest(wire.RequestPopMessage, opaque, h, nil)
 }
 
@@ -87,9 +89,13 @@ func (w *worker) popped(c *conn, i int32, cmd *wire.Command, now int64) error {
 		if !isValid || string(v.Topic) != topic {
 			continue
 		}
-		if opaque, ok := c.addAck(i); ok {
-			s.ack = wire.AckMessageRequestHeader{ConsumerGroup: *k.name, Topic: topic, QueueID: int32(v.QueueID),
-				Offset: int64(v.QueueOffset), ExtraInfo: s.handleOf(v, c.target.ownName)}
+		s.ack = wire.AckMessageRequestHeader{ConsumerGroup: *k.name, Topic: topic, QueueID: int32(v.QueueID),
+			Offset: int64(v.QueueOffset), ExtraInfo: s.handleOf(v, c.target.ownName)}
+		if w.run.opts.Processing > 0 {
+			ack := s.ack
+			ack.ExtraInfo = strings.Clone(ack.ExtraInfo)
+			c.ackLater(i, func(opaque int32) { c.writeRequest(wire.RequestAckMessage, opaque, &ack, nil) })
+		} else if opaque, ok := c.addAck(i); ok {
 			c.writeRequest(wire.RequestAckMessage, opaque, &s.ack, nil)
 		}
 	}

@@ -2,198 +2,37 @@ package bench
 
 import (
 	"cmp"
-	"compress/gzip"
-	"errors"
+	"context"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
-	"strings"
 	"time"
-	"unicode"
 
-	"github.com/google/pprof/profile"
 	"github.com/jedib0t/go-pretty/v6/table"
+	"github.com/spf13/cobra"
+
+	"peregrine/bench/cpuprofile"
 )
 
-const (
-	topCosts      = 10
-	flameShareMin = 0.001 // a narrower frame would get less than a pixel
-)
-
-// Profile summarizes the CPU profile of a broker.
-type Profile struct {
-	Sampled time.Duration `json:"sampledNs"` // the CPU time of all samples
-	Top     []Cost        `json:"top"`       // largest first
-
-	flame *flameNode
-}
-
-// Cost is the CPU time in one function, without that of the functions that it calls.
-type Cost struct {
-	Function string `json:"function"`
-	// Caller is set for a function of Go's own libraries, and is the nearest one outside them.
-	// Without it, all system calls would be one cost.
-	Caller string  `json:"caller,omitempty"`
-	Share  float64 `json:"share"` // of Profile.Sampled, 0 to 1
-}
-
-// flameNode is a frame of a flame graph.
-type flameNode struct {
-	Name     string       `json:"name"`
-	Ns       float64      `json:"ns"` // includes the children
-	Std      bool         `json:"std,omitempty"`
-	Children []*flameNode `json:"children,omitempty"` // widest first; set by prune
-
-	byName map[string]*flameNode
-}
-
-// stackFrame is a function in a stack.
-type stackFrame struct {
-	name string // without the directories of its package
-	std  bool   // part of Go's own libraries
-}
-
-// readProfile summarizes a gzipped CPU profile in pprof's format.
-func readProfile(gzipped io.Reader) (*Profile, error) {
-	// profile.Parse would decompress without a limit.
-	unzipped, err := gzip.NewReader(gzipped)
-	if err != nil {
-		return nil, err
+// stageTable applies the profile's shares to the measured CPU time, since the profile may cover
+// only a part of the run.
+func (rep *Report) stageTable() table.Writer {
+	p, cpu := rep.Profile, cmp.Or(rep.BrokerCPU, &BrokerCPU{})
+	t := newTable("stage, with its system calls", "share", "cores", "per message", "to lower it")
+	for _, s := range p.Stages {
+		t.AppendRow(table.Row{s.Name, fmt.Sprintf("%.1f %%", 100*s.Share), fmt.Sprintf("%.3f", s.Share*cpu.Cores),
+			shortCPU(s.Share * cpu.PerMessageNs), s.Hint})
 	}
-	data, err := io.ReadAll(io.LimitReader(unzipped, cpuProfileBytesMax+1))
-	if err != nil {
-		return nil, err
+	if p.Used > 0 {
+		t.SetCaption("The samples add up to %s, which is %s of the CPU time that the kernel has counted.", short(int64(p.Sampled)),
+			percent(float64(p.Sampled)/float64(p.Used)))
 	}
-	if len(data) > cpuProfileBytesMax {
-		return nil, fmt.Errorf("the CPU profile has more than %d bytes", cpuProfileBytesMax)
-	}
-	return summarizeProfile(data)
-}
-
-func summarizeProfile(data []byte) (*Profile, error) {
-	p, err := profile.ParseUncompressed(data)
-	if err == nil {
-		err = p.CheckValid()
-	}
-	if err != nil {
-		return nil, err
-	}
-	column := slices.IndexFunc(p.SampleType, func(t *profile.ValueType) bool { return t.Type == "cpu" && t.Unit == "nanoseconds" })
-	if column < 0 {
-		return nil, errors.New("the broker's profile has no CPU times")
-	}
-	frames := map[*profile.Function]stackFrame{}
-	for _, f := range p.Function {
-		frames[f] = stackFrameOf(f.Name)
-	}
-
-	root := &flameNode{Name: "all"}
-	costs := map[Cost]float64{}
-	framesLeft := profileFramesMax
-	for _, sample := range p.Sample {
-		stack := stackOf(sample, frames)
-		framesLeft -= len(stack)
-		if framesLeft < 0 {
-			return nil, fmt.Errorf("the stacks of the CPU profile have more than %d frames", profileFramesMax)
-		}
-		if ns := float64(sample.Value[column]); ns > 0 {
-			root.add(stack, ns)
-			costs[costOf(stack)] += ns
-		}
-	}
-	if root.Ns == 0 {
-		return nil, errors.New("the CPU profile has no samples; raise --rate or --duration")
-	}
-	root.prune(flameShareMin * root.Ns)
-	return &Profile{Sampled: time.Duration(root.Ns), Top: largestCosts(costs, root.Ns), flame: root}, nil
-}
-
-func stackFrameOf(name string) stackFrame {
-	name = name[:min(len(name), functionBytesMax)]
-	// Type arguments are long, and have package paths of their own.
-	if from, to := strings.Index(name, "["), strings.LastIndex(name, "]"); to > from && from >= 0 {
-		name = name[:from] + name[to+1:]
-	}
-	parts := strings.Split(name, "/")
-	top := parts[0]
-	isModule := top == "peregrine" || strings.Contains(top, ".")
-	std := len(parts) == 1 || top == "golang.org" || !isModule
-	name = parts[len(parts)-1]
-	if rest, versioned := strings.CutPrefix(name, "v2."); versioned && len(parts) > 1 {
-		name = parts[len(parts)-2] + "." + rest
-	}
-	// Replace control characters, because the name comes from the broker's profile and is printed
-	// to a terminal.
-	return stackFrame{name: strings.Join(strings.FieldsFunc(name, unicode.IsControl), " "), std: std}
-}
-
-// stackOf returns at least one frame, innermost first. Inlined functions have frames of their own.
-func stackOf(sample *profile.Sample, frames map[*profile.Function]stackFrame) (stack []stackFrame) {
-	for _, location := range sample.Location {
-		for _, line := range location.Line {
-			if len(stack) == stackDepthMax {
-				return stack
-			}
-			stack = append(stack, frames[line.Function])
-		}
-	}
-	if len(stack) == 0 {
-		return []stackFrame{{name: "unknown"}}
-	}
-	return stack
-}
-
-func costOf(stack []stackFrame) Cost {
-	c := Cost{Function: stack[0].name}
-	if i := slices.IndexFunc(stack, func(f stackFrame) bool { return !f.std }); i > 0 {
-		c.Caller = stack[i].name
-	}
-	return c
-}
-
-func largestCosts(costs map[Cost]float64, total float64) (all []Cost) {
-	for c, ns := range costs {
-		c.Share = ns / total
-		all = append(all, c)
-	}
-	slices.SortFunc(all, func(a, b Cost) int {
-		return cmp.Or(cmp.Compare(b.Share, a.Share), cmp.Compare(a.Function, b.Function), cmp.Compare(a.Caller, b.Caller))
-	})
-	return all[:min(len(all), topCosts)]
-}
-
-func (n *flameNode) add(stack []stackFrame, ns float64) {
-	n.Ns += ns
-	for _, f := range slices.Backward(stack) {
-		if n.byName == nil {
-			n.byName = map[string]*flameNode{}
-		}
-		if n.byName[f.name] == nil {
-			n.byName[f.name] = &flameNode{Name: f.name, Std: f.std}
-		}
-		n = n.byName[f.name]
-		n.Ns += ns
-	}
-}
-
-// prune lists as Children the frames with at least leastNs, and drops the others.
-func (n *flameNode) prune(leastNs float64) {
-	n.Children = slices.SortedFunc(maps.Values(n.byName), func(a, b *flameNode) int {
-		return cmp.Or(cmp.Compare(b.Ns, a.Ns), cmp.Compare(a.Name, b.Name))
-	})
-	n.Children = slices.DeleteFunc(n.Children, func(child *flameNode) bool { return child.Ns < leastNs })
-	n.byName = nil
-	for _, child := range n.Children {
-		child.prune(leastNs)
-	}
+	rightAlign(t, 2, 4)
+	return t
 }
 
 // costMin is ten samples of Go's profiler. Which functions get fewer is mostly chance.
 const costMin = 100 * time.Millisecond
 
-// costTable applies the profile's shares to the measured CPU time, since the profile may cover only
-// a part of the run.
 func (rep *Report) costTable() table.Writer {
 	t := newTable("top costs in "+short(int64(rep.Profile.Sampled))+" of broker CPU", "called from", "share", "per message")
 	for _, c := range rep.Profile.Top {
@@ -206,4 +45,97 @@ func (rep *Report) costTable() table.Writer {
 	}
 	rightAlign(t, 3, 4)
 	return t
+}
+
+// liveProfile is the result of `bench profile`.
+type liveProfile struct {
+	Broker    Broker              `json:"broker"`
+	Seconds   int                 `json:"seconds"`
+	Rate      float64             `json:"rate"` // stored messages/s
+	BrokerCPU *BrokerCPU          `json:"brokerCpu"`
+	Profile   *cpuprofile.Profile `json:"profile"`
+}
+
+func profileCommand() *cobra.Command {
+	var out outputs
+	cmd := &cobra.Command{
+		Use:   "profile",
+		Short: "Show where a running broker's CPU time goes, without generating load",
+		Long:  "Profile a peregrine broker under its own traffic, and divide its CPU time into stages. This sends no messages.",
+	}
+	fs := cmd.Flags()
+	options := workloadMode.bindFlags(fs, []string{"namesrv", "protocol", "grpc", "grpc-tls", "topics", "tags", "topic", "keep", "queues",
+		"size", "warmup", "drain", "threads", "pid", "probe-dir", "hdr", "encoding"})
+	fs.Lookup("duration").Usage = fmt.Sprintf("how long to profile, from 1s to %ds", profileSecondsMax)
+	fs.Lookup("profile").Usage = "also save the profiles, report.json and report.html with a flame graph in this directory"
+	return withWorkload(cmd, options, &out, func(ctx context.Context, o Options, stdout, stderr io.Writer) error {
+		p := &liveProfile{Seconds: int(o.Duration.Seconds())}
+		if p.Seconds < 1 || p.Seconds > profileSecondsMax {
+			return usageErrorf("--duration %v: expected 1s to %ds", o.Duration, profileSecondsMax)
+		}
+		if err := p.measure(ctx, &o); err != nil {
+			return err
+		}
+		return out.write(stdout, stderr, p.write, p, p.page)
+	})
+}
+
+func (p *liveProfile) measure(ctx context.Context, o *Options) error {
+	t, err := directTarget(o.Addr, 0)
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	p.Broker, err = t.open(o)
+	if err != nil {
+		return err
+	}
+	profiles, err := newCapture(o, t)
+	if err != nil {
+		return err
+	}
+	before, err := describeBroker(o)
+	if err != nil {
+		return err
+	}
+	profiles.begin(ctx, 0, p.Seconds)
+	p.Profile, err = profiles.wait()
+	if err != nil {
+		return err
+	}
+	after, err := describeBroker(o)
+	if err != nil {
+		return err
+	}
+
+	const storedKey = "msgPutTotalTodayNow" // it counts from the start of the broker
+	p.Rate = (after.number(storedKey, 0) - before.number(storedKey, 0)) / float64(p.Seconds)
+	p.BrokerCPU = &BrokerCPU{Cores: cmp.Or(p.Profile.Used, p.Profile.Sampled).Seconds() / float64(p.Seconds)}
+	if p.Rate > 0 {
+		p.BrokerCPU.PerMessageNs = 1e9 * p.BrokerCPU.Cores / p.Rate
+	}
+	return nil
+}
+
+func (p *liveProfile) report() *Report { return &Report{BrokerCPU: p.BrokerCPU, Profile: p.Profile} }
+
+func (p *liveProfile) facts() (all statements) {
+	all.add("broker: %s", p.Broker)
+	all.add("in %d s: %s messages/s stored, %.2f cores in use", p.Seconds, grouped(int64(p.Rate)), p.BrokerCPU.Cores)
+	return all
+}
+
+func (p *liveProfile) write(w io.Writer, markdown bool) {
+	p.facts().write(w)
+	p.report().writeProfile(w, markdown)
+}
+
+func (p *liveProfile) page() *page {
+	const title = "Where the broker's CPU time goes"
+	result := &page{Title: title, Load: title, Facts: p.facts()}
+	for _, t := range p.report().profileTables() {
+		result.add(t)
+	}
+	result.setFlame(p.report())
+	return result
 }

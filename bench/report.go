@@ -10,6 +10,8 @@ import (
 
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
+	"peregrine/bench/cpuprofile"
+	"peregrine/bench/workload"
 	"peregrine/internal/sysio"
 )
 
@@ -35,9 +37,9 @@ type Report struct {
 
 	Consume *ConsumeResult `json:"consume,omitempty"`
 
-	BrokerCPU        *BrokerCPU `json:"brokerCpu,omitempty"`
-	BrokerCPUMissing string     `json:"brokerCpuMissing,omitempty"` // why BrokerCPU is nil
-	Profile          *Profile   `json:"profile,omitempty"`          // with Options.ProfileDir
+	BrokerCPU        *BrokerCPU          `json:"brokerCpu,omitempty"`
+	BrokerCPUMissing string              `json:"brokerCpuMissing,omitempty"` // why BrokerCPU is nil
+	Profile          *cpuprofile.Profile `json:"profile,omitempty"`          // with Options.ProfileDir
 
 	Errors       []ErrorCount  `json:"errors,omitempty"` // of the whole run, warm-up included
 	Reconnects   int           `json:"reconnects,omitempty"`
@@ -52,6 +54,7 @@ type Report struct {
 	GeneratorBusy  float64         `json:"generatorBusy"`  // share of the time in which its busiest thread worked
 	Dispatch       *DispatchResult `json:"dispatch,omitempty"`
 	Series         []SeriesPoint   `json:"series"`
+	Phases         []PhaseResult   `json:"phases,omitempty"`
 	Warnings       []string        `json:"warnings,omitempty"`
 	Failures       []string        `json:"failures,omitempty"` // any entry makes the exit code 1
 
@@ -60,6 +63,7 @@ type Report struct {
 	mishandled          string // see describeMishandled; for commands that excuse the other failures
 	haveConsumersLagged bool   // only `bench plan` finds that out
 	hasMissedRate       bool
+	isOrdered           bool
 	lagFailure          string // the element of Failures that is about generator lag, or ""
 
 	// The load was at its full strength from began until fullUntil.
@@ -282,7 +286,9 @@ func (rep *Report) fill(r *run, out *outcome) {
 	rep.GeneratorCores = out.cores
 	rep.GeneratorBusy = min(out.generatorBusy, 1)
 	rep.stored = out.ackedTotal
+	rep.isOrdered = r.opts.Kind == workload.Ordered
 	rep.Series = out.measured
+	rep.Phases = out.phases.finish(r.opts.Shape, out.measured)
 	rep.began = r.timeOf(r.boundaries[0])
 	rep.fullUntil = r.timeOf(cmp.Or(r.limitNs.Load(), r.doneNs.Load(), r.endNs()))
 	rep.lastResponse = r.timeOf(out.lastResponseNs)
@@ -295,7 +301,7 @@ func (rep *Report) fill(r *run, out *outcome) {
 // fall several percent below the target, so the offered rate caps it.
 func (rep *Report) wantedRate(r *run) float64 {
 	if r.opts.Poisson && rep.Seconds > 0 {
-		return min(r.opts.Rate, float64(rep.Offered)/rep.Seconds)
+		return min(r.opts.Rate*r.opts.Shape.Peak(), float64(rep.Offered)/rep.Seconds)
 	}
 	return r.opts.Rate
 }

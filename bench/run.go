@@ -1,8 +1,8 @@
 package bench
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"net"
@@ -31,6 +31,12 @@ type run struct {
 	preparing  sync.Mutex // lets one group at a time prepare its next pass
 
 	id uint32 // identifies this run in stamps
+
+	// These belong to the caller of measure.
+	report        *Report
+	workers       []*worker // connected, and not started yet
+	offsetsBefore int64     // see prepareBrokers
+	startNs       int64     // when the load must begin, or 0 for at once
 
 	// Totals that let the workers agree on when the drain is complete.
 	sendersBusy     atomic.Int64
@@ -123,6 +129,8 @@ type outcome struct {
 	whole    *interval // all measured counts and latencies, drain included
 	warmup   *interval // counts before the measured part
 	measured []SeriesPoint
+	backlog  backlog
+	phases   phaseLog
 
 	windowNs       int64  // length of the measurement window
 	ackedInWindow  uint64 // the basis of the rate
@@ -150,6 +158,7 @@ type SeriesPoint struct {
 	Received uint64            `json:"received,omitempty"`
 	Offered  uint64            `json:"offered,omitempty"`
 	Skipped  uint64            `json:"skipped,omitempty"`
+	Backlog  int64             `json:"backlog,omitempty"` // deliveries that are due at its end, of all groups
 	Errors   map[string]uint64 `json:"errors,omitempty"`
 	P50Ns    int64             `json:"p50Ns"` // see Report.MainLatency
 	P99Ns    int64             `json:"p99Ns"`
@@ -158,20 +167,11 @@ type SeriesPoint struct {
 
 // load runs the workers and merges their intervals. log, if not nil, receives each interval.
 func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*outcome, error) {
-	workers, err := r.startWorkers()
-	for began := time.Now(); errors.Is(err, errNoRoute) && time.Since(began) < routeWaitMax && ctx.Err() == nil; {
-		time.Sleep(time.Second)
-		workers, err = r.startWorkers()
-	}
-	if err != nil {
-		return nil, err
-	}
+	workers := r.workers
+	r.workers = nil // each closes its own connections from now on
 	stopUsage := r.watchUsage()
-	if r.opts.Started != nil {
-		r.opts.Started()
-	}
 	cpuBefore, began := processCPU(), time.Now()
-	r.plan(r.nowNs())
+	r.plan(cmp.Or(r.startNs, r.nowNs()))
 	unwatch := context.AfterFunc(ctx, r.interrupt)
 	defer unwatch()
 	for _, w := range workers {
@@ -230,6 +230,7 @@ func (r *run) startPasses() (stop func() error) {
 // because a worker would otherwise block on its next interval.
 func (r *run) collect(workers []*worker, log *histogramLog, seen *progress) (out *outcome, logErr error) {
 	out = &outcome{whole: newInterval(&r.opts), warmup: newInterval(&r.opts)}
+	out.backlog.begin(r)
 	merged := newInterval(&r.opts)
 	for {
 		merged.reset()
@@ -262,6 +263,8 @@ func (r *run) collect(workers []*worker, log *histogramLog, seen *progress) (out
 // add accumulates an interval merged from all workers.
 func (o *outcome) add(r *run, iv *interval) {
 	o.ackedTotal += iv.acked
+	o.backlog.add(iv)
+	o.phases.add(r, iv, o.backlog.size())
 	switch {
 	case iv.measured:
 		o.ackedInWindow += iv.acked
@@ -270,7 +273,7 @@ func (o *outcome) add(r *run, iv *interval) {
 		o.receivedBytes += iv.receivedBytes
 		o.written += iv.written
 		o.read += iv.read
-		o.measured = append(o.measured, pointOf(r, iv))
+		o.measured = append(o.measured, pointOf(r, iv, o.backlog.size()))
 		o.whole.add(iv)
 	case iv.startNs < r.warmNs:
 		o.warmup.add(iv)
@@ -291,12 +294,13 @@ func (o *outcome) mayBeStored() uint64 {
 	return n
 }
 
-func pointOf(r *run, iv *interval) SeriesPoint {
+func pointOf(r *run, iv *interval, backlog int64) SeriesPoint {
 	h := iv.primary()
 	p := SeriesPoint{
 		Second: float64(iv.startNs-r.warmNs) / 1e9, Length: float64(iv.endNs-iv.startNs) / 1e9,
 		Acked: iv.acked, Received: iv.received, Offered: iv.offered, Skipped: iv.skipped, Errors: map[string]uint64{},
-		P50Ns: h.ValueAtPercentile(50), P99Ns: h.ValueAtPercentile(99), MaxNs: h.Max(),
+		Backlog: backlog,
+		P50Ns:   h.ValueAtPercentile(50), P99Ns: h.ValueAtPercentile(99), MaxNs: h.Max(),
 	}
 	for _, e := range iv.errors.rows[:iv.errors.n] {
 		p.Errors[codeName(e.code)] += e.count

@@ -3,19 +3,23 @@ package bench
 import (
 	"math"
 	"math/rand/v2"
+
+	"peregrine/bench/workload"
 )
 
 // schedule generates a worker's open-loop arrivals and queues them until they can be sent. The
 // queue has a fixed capacity. At the in-flight limit, new arrivals are skipped and counted.
 type schedule struct {
-	firstNs   int64      // intended time of arrival 0
-	gapNs     float64    // between two arrivals
-	next      int64      // index of the next arrival
-	nextAt    int64      // its intended time
-	random    *rand.Rand // nil for even spacing
-	atNs      float64    // nextAt without rounding
-	endNs     int64      // no arrival at or after this time
-	queue     []int64    // ring of intended times
+	firstNs   int64   // intended time of arrival 0
+	gapNs     float64 // between two arrivals
+	next      int64   // index of the next arrival
+	nextAt    int64   // its intended time
+	startNs   int64
+	pace      *workload.Pace // nil at a constant rate
+	random    *rand.Rand     // nil for even spacing
+	atNs      float64        // nextAt without rounding
+	endNs     int64          // no arrival at or after this time
+	queue     []int64        // ring of intended times
 	head, len int
 }
 
@@ -24,7 +28,7 @@ type schedule struct {
 func newSchedule(startNs, endNs int64, rate, phase float64, capacity int) *schedule {
 	gap := 1e9 / rate
 	first := startNs + int64(gap*phase)
-	return &schedule{firstNs: first, nextAt: first, gapNs: gap, endNs: endNs, queue: make([]int64, capacity)}
+	return &schedule{startNs: startNs, firstNs: first, nextAt: first, gapNs: gap, endNs: endNs, queue: make([]int64, capacity)}
 }
 
 // newPoisson is like newSchedule, with exponentially distributed gaps that model many independent
@@ -42,10 +46,27 @@ func (s *schedule) advance() {
 	s.next++
 	if s.random == nil {
 		s.nextAt = s.firstNs + int64(float64(s.next)*s.gapNs)
-		return
+	} else {
+		s.atNs += s.random.ExpFloat64() * s.gapNs
+		s.nextAt = int64(s.atNs)
 	}
-	s.atNs += s.random.ExpFloat64() * s.gapNs
-	s.nextAt = int64(s.atNs)
+	if s.pace != nil {
+		s.moveNext()
+	}
+}
+
+// follow makes a new schedule follow the phases of a workload.
+func (s *schedule) follow(pace *workload.Pace) {
+	s.pace = pace
+	s.moveNext()
+}
+
+func (s *schedule) moveNext() {
+	moved, ok := s.pace.Move(s.nextAt - s.startNs)
+	s.nextAt = math.MaxInt64
+	if ok {
+		s.nextAt = s.startNs + moved
+	}
 }
 
 // nextNs returns the time of the next arrival, or math.MaxInt64 after the last.

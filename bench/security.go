@@ -43,7 +43,7 @@ func (t endpoint) secure(s client.Security) client.Security {
 	return s
 }
 
-func (t *target) dialControl(s client.Security) (*control, error) {
+func (t endpoint) dialControl(s client.Security) (*control, error) {
 	return dialControl(t.ap.String(), t.secure(s))
 }
 

@@ -19,6 +19,8 @@ type SizeMix []SizeShare
 type SizeShare struct {
 	Bytes  int `json:"bytes"`
 	Weight int `json:"weight"`
+
+	content []byte // of the body, or nil for any
 }
 
 // String implements pflag.Value.
@@ -45,7 +47,7 @@ func (m *SizeMix) Set(text string) error {
 		if badSize || badWeight {
 			return fmt.Errorf("%q: expected BYTES:WEIGHT with 1 to %d bytes and a weight from 1 to %d", part, bodyBytesMax, mixWeightMax)
 		}
-		*m = append(*m, SizeShare{n, w})
+		*m = append(*m, SizeShare{Bytes: n, Weight: w})
 	}
 	if len(*m) > mixSizesMax {
 		return fmt.Errorf("%d sizes: expected at most %d", len(*m), mixSizesMax)
@@ -58,7 +60,7 @@ func (o *Options) sizes() SizeMix {
 	if len(o.SizeMix) > 0 {
 		return o.SizeMix
 	}
-	return SizeMix{{o.Size, 1}}
+	return SizeMix{{Bytes: o.Size, Weight: 1}}
 }
 
 // bounds returns the smallest and largest size.
@@ -105,6 +107,7 @@ func newSizedFrames(o *Options, t *target, salt uint32) (*sizedFrames, error) {
 	for i, size := range sizes {
 		spec := o.frameSpec(t)
 		spec.bodyBytes = size.Bytes
+		spec.content = size.content
 		f, err := newFrames(spec, host, os.Getpid(), salt+uint32(i))
 		if err != nil {
 			return nil, err

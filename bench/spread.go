@@ -66,8 +66,11 @@ func Median(values []float64) float64 {
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2
 }
 
+// measured is the result of one run.
+type measured interface{ figures() []Spread }
+
 // spreads summarizes the metrics present in all reports.
-func spreads(reports []*Report) (all []Spread) {
+func spreads[R measured](reports []R) (all []Spread) {
 	values := map[string][]float64{}
 	for _, r := range reports {
 		for _, f := range r.figures() {
@@ -86,9 +89,11 @@ type runs struct {
 	Spread []Spread  `json:"spread"`
 }
 
-func (rs *runs) table() table.Writer {
-	t := newTable(fmt.Sprintf("%d runs", len(rs.Rounds)), "median", "min", "max")
-	for _, s := range rs.Spread {
+func (rs *runs) table() table.Writer { return spreadTable(len(rs.Rounds), rs.Spread) }
+
+func spreadTable(rounds int, figures []Spread) table.Writer {
+	t := newTable(fmt.Sprintf("%d runs", rounds), "median", "min", "max")
+	for _, s := range figures {
 		t.AppendRow(table.Row{s.Name, s.show(s.Median), s.show(s.Min), s.show(s.Max)})
 	}
 	rightAlign(t, 2, 4)

@@ -100,15 +100,17 @@ func (rep *Report) limit() *Limit {
 	switch {
 	case rejected >= 0:
 		return &Limit{"broker", fmt.Sprintf("it has rejected requests with %s: %s", rep.Errors[rejected].Name, rep.Errors[rejected].Remark)}
-	case fullest.share >= fullShare && fullest.share >= rep.GeneratorBusy:
+	case rep.lagFailure != "" && rep.GeneratorBusy < fullShare:
+		return &Limit{"generator", "it has sent its requests late, because it had to wait for a core; run it on a machine of its own"}
+	case fullest.share >= fullShare && rep.lagFailure == "" && fullest.share >= rep.GeneratorBusy:
 		return &Limit{"broker", fmt.Sprintf("its %s was busy for %s of the time", fullest.title, percent(fullest.share))}
 	case rep.GeneratorBusy >= fullShare:
 		return &Limit{"generator", fmt.Sprintf("its busiest thread worked for %s of the time; raise --threads, --connections and "+
 			"--pull-connections, or run it on a machine of its own", generator)}
 	case rep.haveConsumersLagged && !rep.hasMissedRate && fullest.title != "":
 		return &Limit{"generator", "its consumers wait for each response, and no stage of the broker was full; raise --pull-connections"}
-	case rep.lagFailure != "":
-		return &Limit{"generator", "it has sent its requests late, because it had to wait for a core; run it on a machine of its own"}
+	case rep.isOrdered:
+		return &Limit{"generator", "each producer of an ordered stream waits for its response; raise producers"}
 	}
 	return &Limit{"broker", fmt.Sprintf("the generator worked for only %s of the time, and otherwise waited for responses; "+
 		"check the broker's disk and cores, and the network", generator)}

@@ -68,14 +68,7 @@ func (rep *Report) results() (all statements) {
 		all.add("received: %s messages/s of %.0f B, %.1f MB/s, %s %s responses",
 			grouped(int64(got.Rate)), got.BytesRate/max(got.Rate, 1), got.BytesRate/1e6, grouped(int64(got.Requests)), c.pollName())
 	}
-	all.add("broker CPU: %s", rep.describeCPU())
-	var stages []string
-	for _, s := range rep.stages() {
-		stages = append(stages, s.String())
-	}
-	if len(stages) > 0 {
-		all.add("broker busy: %s", strings.Join(stages, ", "))
-	}
+	rep.describeBroker(&all)
 	if c.TargetRate > 0 {
 		all.add("messages: offered %s, skipped %s, sent %s, acknowledged %s",
 			grouped(int64(rep.Offered)), grouped(int64(rep.Skipped)), grouped(int64(rep.Sent)), grouped(int64(rep.Acked)))
@@ -94,6 +87,18 @@ func (rep *Report) results() (all statements) {
 		all.add("%d reconnects, longest outage %v", rep.Reconnects, rep.OutageMax.Round(time.Millisecond))
 	}
 	return all
+}
+
+// describeBroker adds how busy the brokers were.
+func (rep *Report) describeBroker(all *statements) {
+	all.add("broker CPU: %s", rep.describeCPU())
+	var stages []string
+	for _, s := range rep.stages() {
+		stages = append(stages, s.String())
+	}
+	if len(stages) > 0 {
+		all.add("broker busy: %s", strings.Join(stages, ", "))
+	}
 }
 
 // writeConditions describes the workload and its environment.
@@ -130,16 +135,21 @@ func (rep *Report) tables() []table.Writer {
 	if len(rep.Errors) > 0 {
 		all = append(all, rep.errorTable())
 	}
-	if rep.Profile != nil {
-		all = append(all, rep.costTable())
+	return append(all, rep.profileTables()...)
+}
+
+// profileTables returns none if rep is nil or has no profile.
+func (rep *Report) profileTables() []table.Writer {
+	if rep == nil || rep.Profile == nil {
+		return nil
 	}
-	return all
+	return []table.Writer{rep.stageTable(), rep.costTable()}
 }
 
 // writeProfile prints the costs of a run that was made for its profile, if there was such a run.
 func (rep *Report) writeProfile(w io.Writer, markdown bool) {
-	if rep != nil && rep.Profile != nil {
-		fmt.Fprintf(w, "\n%s\n", render(rep.costTable(), markdown))
+	for _, t := range rep.profileTables() {
+		fmt.Fprintf(w, "\n%s\n", render(t, markdown))
 	}
 }
 
@@ -159,7 +169,9 @@ func (b Broker) String() string {
 	if b.Version != "" {
 		parts = append(parts, b.Version)
 	}
-	parts = append(parts, fmt.Sprintf("%d queues", b.Queues))
+	if b.Queues > 0 {
+		parts = append(parts, fmt.Sprintf("%d queues", b.Queues))
+	}
 	for _, k := range slices.Sorted(maps.Keys(b.Settings)) {
 		parts = append(parts, k+"="+b.Settings[k])
 	}

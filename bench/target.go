@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"peregrine/bench/workload"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -181,7 +182,7 @@ func prepareTopics(t *target, o *Options, create bool, notes io.Writer) error {
 		if err := o.cleanup.noteTopic(t.control, t, topic); err != nil {
 			return err
 		}
-		queues, err := prepareTopic(t, topic, create, notes)
+		queues, err := prepareTopic(t, topic, o.Kind, create, notes)
 		if err != nil {
 			return err
 		}
@@ -201,7 +202,7 @@ func prepareTopics(t *target, o *Options, create bool, notes io.Writer) error {
 }
 
 // prepareTopic returns the number of queues that a topic has, or is going to have.
-func prepareTopic(t *target, topic string, create bool, notes io.Writer) (queues int, err error) {
+func prepareTopic(t *target, topic string, kind workload.Kind, create bool, notes io.Writer) (queues int, err error) {
 	c := t.control
 	res, err := c.call(wire.RequestGetTopicConfig, wire.TopicRequestHeader{Topic: topic})
 	if err != nil {
@@ -227,7 +228,7 @@ func prepareTopic(t *target, topic string, create bool, notes io.Writer) (queues
 	}
 	res, err = c.call(wire.RequestUpdateAndCreateTopic, wire.CreateTopicRequestHeader{
 		Topic: topic, DefaultTopic: templateTopic, ReadQueueNums: int32(t.queues), WriteQueueNums: int32(t.queues),
-		Perm: wire.PermRead | wire.PermWrite, TopicFilterType: "SINGLE_TAG", TopicSysFlag: new(int32(0)),
+		Perm: wire.PermRead | wire.PermWrite, TopicFilterType: "SINGLE_TAG", TopicSysFlag: new(int32(0)), Attributes: topicAttributes[kind],
 	})
 	if err != nil {
 		return 0, err
@@ -242,7 +243,7 @@ func prepareTopic(t *target, topic string, create bool, notes io.Writer) (queues
 // Apache's proxy creates none by itself, nor does a broker without autoCreateSubscriptionGroup. A
 // rejection is not an error: the broker may still create the group on first use, and otherwise the
 // consumers fail with the reason.
-func prepareGroups(t *target, groups []string, created *cleanup) error {
+func prepareGroups(t *target, groups []string, o *Options) error {
 	c := t.control
 	if len(groups) == 0 {
 		return nil
@@ -255,7 +256,7 @@ func prepareGroups(t *target, groups []string, created *cleanup) error {
 	}
 	var all wire.SubscriptionGroupWrapper
 	if res.Code != 0 || wire.DecodeBody(res.Body, &all) != nil || all.SubscriptionGroupTable == nil {
-		created.noteProblem("group %s may have existed before, and is kept: %v", strings.Join(groups, ", "),
+		o.cleanup.noteProblem("group %s may have existed before, and is kept: %v", strings.Join(groups, ", "),
 			responseError("listing the groups", res))
 		return nil
 	}
@@ -263,7 +264,7 @@ func prepareGroups(t *target, groups []string, created *cleanup) error {
 		if _, exists := all.SubscriptionGroupTable[group]; exists {
 			continue
 		}
-		if err := createGroup(t, group, created); err != nil {
+		if err := createGroup(t, group, o); err != nil {
 			return err
 		}
 	}
@@ -271,11 +272,13 @@ func prepareGroups(t *target, groups []string, created *cleanup) error {
 }
 
 // createGroup creates a group that the broker lacks. See prepareGroups about a rejection.
-func createGroup(t *target, group string, created *cleanup) error {
-	if err := created.noteGroup(t.control, t, group); err != nil {
+func createGroup(t *target, group string, o *Options) error {
+	if err := o.cleanup.noteGroup(t.control, t, group); err != nil {
 		return err
 	}
-	body := wire.EncodeBody(wire.NewSubscriptionGroupConfig(group))
+	config := wire.NewSubscriptionGroupConfig(group)
+	config.ConsumeMessageOrderly = o.Kind == workload.Ordered
+	body := wire.EncodeBody(config)
 	_, err := t.control.do(client.Request{Code: wire.RequestUpdateAndCreateSubscriptionGroup, Body: body}, controlTimeout)
 	return err
 }

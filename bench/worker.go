@@ -7,6 +7,8 @@ import (
 	"runtime"
 	"slices"
 
+	"peregrine/bench/workload"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -73,6 +75,9 @@ func newWorker(r *run, id, count int) (*worker, error) {
 	if o.Rate > 0 {
 		perConn = (o.MaxInflight + o.Connections - 1) / o.Connections
 	}
+	if o.Kind == workload.Ordered {
+		perConn = 1 // a broker promises an order only for sends that follow each other
+	}
 	for i := id; i < o.Connections; i += count {
 		t := r.targets[i%len(r.targets)]
 		queues := t.queues * len(t.topics)
@@ -91,7 +96,7 @@ func newWorker(r *run, id, count int) (*worker, error) {
 			}
 		}
 		if c.frames == nil {
-			salt := uint32(r.base.UnixNano()>>10) + uint32(id*targetsMax+i%len(r.targets))
+			salt := r.id + uint32(id*targetsMax+i%len(r.targets))
 			c.frames, err = newSizedFrames(o, t, salt*mixSizesMax)
 			if err != nil {
 				w.disconnectAll()
@@ -157,9 +162,12 @@ func (w *worker) begin() {
 		threads := min(r.opts.Threads, r.opts.Connections)
 		rate := r.opts.Rate / float64(r.opts.Batch) * share
 		if end := r.boundaries[len(r.boundaries)-1]; r.opts.Poisson {
-			w.plan = newPoisson(start, end, rate, uint64(w.id), w.unfinishedMax)
+			w.plan = newPoisson(start, end, rate, uint64(r.id)<<8|uint64(w.id), w.unfinishedMax)
 		} else {
 			w.plan = newSchedule(start, end, rate, float64(w.id)/float64(threads), w.unfinishedMax)
+		}
+		if r.opts.Shape != nil {
+			w.plan.follow(r.opts.Shape.Pace(r.opts.Warmup))
 		}
 	}
 }
@@ -450,7 +458,7 @@ func (w *worker) compose(c *conn, intendedNs, now int64) {
 		c.tx = frames.append(c.tx, c.queue, delayed, opaque, w.run.epochMs(now), s)
 		c.seal(from)
 	} else {
-		c.callSend(frames, opaque, w.run.epochMs(now), s)
+		c.callSend(o, frames, opaque, w.run.epochMs(now), s)
 	}
 	*number += uint64(o.Batch)
 	c.queue++
@@ -608,9 +616,16 @@ func (w *worker) readResponses(c *conn, now int64) {
 			c.reserve(need)
 			return
 		}
+		frame := c.rx[c.rxFrom:][:size]
 		c.rxFrom += size
 		if !ok {
 			continue
+		}
+		if w.run.opts.Kind == workload.Transactional {
+			if err := c.commit(&w.run.opts, a, frame); err != nil {
+				w.fail(c, err)
+				return
+			}
 		}
 		w.account(c, a, now)
 	}
@@ -646,7 +661,9 @@ func (w *worker) account(c *conn, a response, now int64) {
 	iv.ackedBytes += uint64(req.bytes)
 	if r, queue := w.run, int(req.queue); r.readers != nil {
 		matches := r.opts.selectionOf(queue, r.streamOf(c.stream.number, req.delayed)).count(req.sequence, req.sequence+batch)
-		w.owed += int64(matches) * r.readers[queue%len(r.readers)]
+		deliveries := int64(matches) * r.readers[queue%len(r.readers)]
+		w.owed += deliveries
+		iv.owed += uint64(deliveries)
 	}
 	if req.intendedNs < w.run.warmNs {
 		return
@@ -667,7 +684,7 @@ func (w *worker) accountOther(c *conn, a response) {
 		c.greetings--
 	case a.opaque == opaqueGreeting:
 		w.fail(c, fmt.Errorf("the client was rejected: %s: %.*s", codeName(a.code), remarkBytesMax, a.remark))
-	case a.opaque != opaqueHeartbeat:
+	case a.opaque != opaqueUntracked:
 		w.cur.unmatched++
 	case a.code != 0:
 		w.cur.errors.add(a.code, 1, a.remark)

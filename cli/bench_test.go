@@ -3,9 +3,13 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -134,6 +138,42 @@ func TestBenchNeighboursMeasuresWithAControlAndCleansUp(t *testing.T) {
 		}
 		if got := slices.Concat(s.topicsAndGroups(), second.topicsAndGroups()); !slices.Equal(got, want) {
 			t.Errorf("after %s:\n got %q\nwant %q\n%s", only, got, want, &notes)
+		}
+	}
+}
+
+func TestBenchRunDeliversEachKindByEachProtocol(t *testing.T) {
+	s := startServer(t, "flushDiskType=ASYNC_FLUSH")
+	content := "warmup: 0s\nphases: [{name: first, duration: 1s}, {name: pause, duration: 1s, load: 0}]\nstreams:\n"
+	for _, protocol := range []string{"pull", "pop", "grpc"} {
+		for _, kind := range []string{"normal", "ordered", "delayed, delay: 1s", "transactional"} {
+			content += fmt.Sprintf("- {name: %.4s-%s, protocol: %[2]s, kind: %[1]s, rate: 50, queues: 2, consumers: 2, processing: 1ms}\n",
+				kind, protocol)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "all.yaml")
+	s.check(os.WriteFile(file, []byte(content), 0o600))
+	before := s.topicsAndGroups()
+	var out, notes strings.Builder
+	Main("", []string{"bench", "run", file, "--json", "--addr", s.addr}, &out, &notes) // a busy machine can miss the rate
+	var result struct{ Rounds []bench.WorkloadReport }
+	if err := json.Unmarshal([]byte(out.String()), &result); err != nil || len(result.Rounds[0].Streams) != 12 {
+		t.Fatalf("%v\n%s%s", err, &notes, &out)
+	}
+	for _, stream := range result.Rounds[0].Streams {
+		got := stream.Consume.Groups[0]
+		if want := (bench.GroupResult{Name: got.Name, Received: stream.Offered}); got != want || got.Received == 0 || stream.Errors != nil {
+			t.Errorf("%s: %+v of %d messages, errors %v", stream.Name, got, stream.Offered, stream.Errors)
+		}
+		if len(stream.Phases) != 2 || stream.Series[1].Offered > 0 {
+			t.Errorf("%s does not follow the phases: %+v", stream.Name, stream.Series)
+		}
+	}
+	testutil.Equal(t, "the topics and groups", s.topicsAndGroups(), before)
+	for _, topic := range []string{"RMQ_SYS_TRANS_HALF_TOPIC", "rmq_sys_wheel_timer"} {
+		end, _ := s.call(wire.RequestGetMaxOffset, wire.TopicQueueRequestHeader{Topic: topic}, "").GetExt("offset")
+		if count, _ := strconv.Atoi(string(end)); count < 50 {
+			t.Errorf("only %s messages have passed through %s", end, topic)
 		}
 	}
 }

@@ -73,8 +73,8 @@
 //   - A group processes it again after an acknowledged redelivery, and no other group does.
 //   - It is not popped while it is invisible or after its ack, except once for each reset.
 //   - A group that pulls gets it again only for a reason: a commit that was not made, was overtaken
-//     or came just before a crash; a reset; a stale position; or a send-back, a redelivery or an expired pop, each of
-//     which explains one copy in the retry topic.
+//     or came just before a crash; a reset; a stale position; or a send-back, a redelivery or an
+//     expired pop, each of which explains one copy in the retry topic.
 //   - When a client learns of a message or of a change, every replica has it, and has synced it if
 //     that is promised. Changes and commits that overlap are all there at the end.
 //   - No queue has two consumers that trust their lock.

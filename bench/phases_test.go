@@ -1,0 +1,67 @@
+package bench
+
+import (
+	"io"
+	"strings"
+	"testing"
+	"time"
+
+	"peregrine/bench/workload"
+	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
+)
+
+func TestBacklogCountsADelayedMessageOnceItIsDue(t *testing.T) {
+	b := backlog{isCounted: true, delayNs: int64(2 * time.Second), earlier: 5}
+	var sizes []int64
+	for second, iv := range []interval{{owed: 10}, {owed: 20, foreign: 5}, {}, {received: 25}, {received: 5}} {
+		iv.endNs = int64(second+1) * int64(time.Second)
+		b.add(&iv)
+		sizes = append(sizes, b.size())
+	}
+	testutil.Equal(t, "the backlog", sizes, []int64{5, 0, 10, 5, 0})
+}
+
+func TestRecoveryLastsUntilLatencyAndBacklogAreAsBefore(t *testing.T) {
+	well := SeriesPoint{Offered: 1000, Acked: 1000, Received: 1000, P99Ns: 2e6, Backlog: 3}
+	slow, behind, stalled := well, well, SeriesPoint{Offered: 1000}
+	slow.P99Ns, behind.Backlog = 500e6, 900
+	for want, after := range map[string][]SeriesPoint{
+		"at once": {well, slow}, "within 3 s": {stalled, slow, behind, well}, "not within the run": {behind, behind},
+	} {
+		p := PhaseResult{EndsBurst: true, RecoverySeconds: recovery([]SeriesPoint{well, slow, well}, after)}
+		testutil.Equal(t, "the recovery", p.describeRecovery(), want)
+	}
+}
+
+func TestListenerProcessesAQueueOfAnOrderedStreamInTurn(t *testing.T) {
+	for kind, want := range map[workload.Kind]int64{workload.Normal: 10, workload.Ordered: 200} {
+		w := &worker{run: &run{opts: Options{Protocol: ProtocolPull, Kind: kind, Processing: 10}}}
+		c, p := &conn{consumer: &consumer{}}, &poll{}
+		for range listenerThreads {
+			w.process(c, p, 3, 0)
+		}
+		testutil.Equal(t, "the start of the next message", w.process(c, p, 3, 0), want)
+		testutil.Equal(t, "the time of the next poll", p.retryNs, want)
+	}
+}
+
+func TestExamplesCanBeDriven(t *testing.T) {
+	for _, name := range strings.Fields(strings.NewReplacer(",", "", " or", "").Replace(workload.Examples)) {
+		w, err := workload.Load(name)
+		if err == nil {
+			_, err = streamOptions(w, DefaultOptions())
+		}
+		if err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestWorkloadBeyondTheGeneratorIsRejectedBeforeAnyLoad(t *testing.T) {
+	w, _ := workload.Parse("w.yaml", []byte("streams:\n- {name: a, rate: 1}\n- {name: b, rate: 1, producers: 20000}"))
+	_, err := streamOptions(w, DefaultOptions())
+	testutil.Equal(t, "the error", err.Error(),
+		"w.yaml: line 3: this generator cannot drive the stream b: producers 20000: expected 0 to 10000")
+	testutil.Equal(t, "the exit code", runBench([]string{"run", "burst", "--duration", "1s"}, io.Discard, io.Discard), exit.Usage)
+}

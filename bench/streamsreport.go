@@ -1,0 +1,255 @@
+package bench
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/jedib0t/go-pretty/v6/table"
+
+	"peregrine/bench/cpuprofile"
+	"peregrine/bench/workload"
+)
+
+// WorkloadReport is the result of one run of a workload file.
+type WorkloadReport struct {
+	// Conditions has the machine and the brokers. Its Command is the name of the workload.
+	Conditions Conditions     `json:"conditions"`
+	Streams    []StreamReport `json:"streams"`
+
+	// BrokerCPU is for all streams together, because a broker does not tell which stream has caused
+	// its work.
+	BrokerCPU        *BrokerCPU          `json:"brokerCpu,omitempty"`
+	BrokerCPUMissing string              `json:"brokerCpuMissing,omitempty"`
+	Profile          *cpuprofile.Profile `json:"profile,omitempty"`
+
+	Warnings []string `json:"warnings,omitempty"`
+	Failures []string `json:"failures,omitempty"`
+
+	whole Report // what the streams have in common
+}
+
+// StreamReport is the result of one stream.
+type StreamReport struct {
+	Name  string        `json:"name"`
+	Kind  workload.Kind `json:"kind"`
+	Limit *Limit        `json:"limit,omitempty"` // if the stream has missed its rate
+	*Report
+}
+
+func workloadReportOf(name string, streams []Options, reports []*Report) *WorkloadReport {
+	first := reports[0]
+	w := &WorkloadReport{Conditions: first.Conditions, Profile: first.Profile, BrokerCPUMissing: first.BrokerCPUMissing,
+		Warnings: warnings(reports)}
+	w.Conditions.Command = name
+	var rate, generatorCores float64
+	for i, rep := range reports {
+		s := StreamReport{Name: streams[i].Mode, Kind: streams[i].Kind, Report: rep}
+		if rep.hasMissedRate || rep.lagFailure != "" {
+			s.Limit = rep.limit()
+		}
+		for _, failure := range s.failures() {
+			w.Failures = append(w.Failures, "stream "+s.Name+": "+failure)
+		}
+		rate += rep.Rate
+		generatorCores = max(generatorCores, rep.GeneratorCores)
+		if cpu := rep.BrokerCPU; cpu != nil && (w.BrokerCPU == nil || cpu.Cores > w.BrokerCPU.Cores) {
+			w.BrokerCPU = cpu // the streams can be on different brokers
+		}
+		rep.BrokerCPU = nil
+		rep.Profile = nil
+		w.Streams = append(w.Streams, s)
+	}
+	if w.BrokerCPU != nil {
+		w.BrokerCPU.PerMessageNs = 1e9 * w.BrokerCPU.Cores / max(rate, 1)
+	}
+	w.whole = Report{Conditions: w.Conditions, Seconds: first.Seconds, Rate: rate, Consume: first.Consume, BrokerCPU: w.BrokerCPU,
+		BrokerCPUMissing: w.BrokerCPUMissing, Profile: w.Profile, GeneratorCores: generatorCores}
+	return w
+}
+
+// failures does not blame the broker for a rate that the generator could not offer.
+func (s StreamReport) failures() []string {
+	if s.Limit == nil {
+		return s.Failures
+	}
+	return append([]string{s.Limit.String()}, s.Failures...)
+}
+
+// figures implements measured.
+func (w *WorkloadReport) figures() (all []Spread) {
+	if cpu := w.whole.cpuPerMessage(); cpu > 0 {
+		all = append(all, spreadOf(cpuFigure, []float64{cpu}, shortCPU))
+	}
+	for _, s := range w.Streams {
+		for _, f := range s.figures() {
+			if !strings.Contains(f.Name, "generator") && !strings.HasPrefix(f.Name, "service") {
+				f.Name = s.Name + ": " + f.Name
+				all = append(all, f)
+			}
+		}
+	}
+	return all
+}
+
+func (w *WorkloadReport) facts() (all statements) {
+	c := &w.Conditions
+	for _, b := range c.Brokers {
+		b.Queues = 0 // those of the first stream
+		all.add("broker: %s", b)
+	}
+	all.add("machine: %s; load %.2f", c.Machine, c.Machine.Load[0])
+	all.add("run: %.1f s after %.1f s of warm-up, generator using %.2f cores", w.whole.Seconds, c.Warmup, w.whole.GeneratorCores)
+	return all
+}
+
+func (w *WorkloadReport) results() (all statements) {
+	all.add("rate: %s messages/s acknowledged", grouped(int64(w.whole.Rate)))
+	w.whole.describeBroker(&all)
+	for _, s := range w.Streams {
+		if s.Reconnects > 0 || s.OutageMax > 0 {
+			all.add("stream %s: %d reconnects, longest outage %v", s.Name, s.Reconnects, s.OutageMax.Round(time.Millisecond))
+		}
+	}
+	return all
+}
+
+// shortAt formats a percentile of a distribution, which may be nil or empty.
+func shortAt(l *Latency, at func(*Latency) int64) string {
+	if l == nil || l.Count == 0 {
+		return "-"
+	}
+	return short(at(l))
+}
+
+func p50(l *Latency) int64     { return l.P50Ns }
+func p99(l *Latency) int64     { return l.P99Ns }
+func longest(l *Latency) int64 { return l.MaxNs }
+
+func (w *WorkloadReport) streamTable() table.Writer {
+	t := newTable("stream", "kind", "protocol", "messages/s", "send p50", "p99", "delivery p50", "p99", "max", "lost", "repeated",
+		"out of order")
+	for _, s := range w.Streams {
+		consumed, sent := cmp.Or(s.Consume, &ConsumeResult{}), cmp.Or(s.Response, s.Service)
+		var lost, repeated, reordered uint64
+		for _, g := range consumed.Groups {
+			lost += g.Lost
+			repeated += g.Duplicates
+			reordered += g.Reordered
+		}
+		got := consumed.Delivery
+		t.AppendRow(table.Row{s.Name, s.Kind, s.Conditions.Protocol, grouped(int64(s.Rate)), shortAt(sent, p50), shortAt(sent, p99),
+			shortAt(got, p50), shortAt(got, p99), shortAt(got, longest), lost, repeated, reordered})
+	}
+	rightAlign(t, 4, 12)
+	return t
+}
+
+func (w *WorkloadReport) phaseTable() table.Writer {
+	t := newTable("stream", "phase", "at second", "messages/s", "send p99", "delivery p50", "p99", "largest backlog", "recovery")
+	for _, s := range w.Streams {
+		for _, p := range s.Phases {
+			t.AppendRow(table.Row{s.Name, p.Name, p.Second, grouped(int64(p.Rate)), shortAt(p.Response, p99), shortAt(p.Delivery, p50),
+				shortAt(p.Delivery, p99), grouped(p.BacklogMax), p.describeRecovery()})
+		}
+	}
+	rightAlign(t, 3, 9)
+	return t
+}
+
+func (p *PhaseResult) describeRecovery() string {
+	switch {
+	case !p.EndsBurst:
+		return ""
+	case p.RecoverySeconds == nil:
+		return "not within the run"
+	case *p.RecoverySeconds == 0:
+		return "at once"
+	}
+	return fmt.Sprintf("within %.0f s", *p.RecoverySeconds)
+}
+
+func (w *WorkloadReport) tables() []table.Writer {
+	all := []table.Writer{w.streamTable()}
+	if w.Streams[0].Phases != nil {
+		all = append(all, w.phaseTable())
+	}
+	var failed Report
+	for _, s := range w.Streams {
+		for _, e := range s.Errors {
+			e.Name = s.Name + ": " + e.Name
+			failed.Errors = append(failed.Errors, e)
+		}
+	}
+	if len(failed.Errors) > 0 {
+		all = append(all, failed.errorTable())
+	}
+	return append(all, w.whole.profileTables()...)
+}
+
+// workloadRuns holds the rounds of `bench run`.
+type workloadRuns struct {
+	Rounds []*WorkloadReport `json:"rounds"`
+	Spread []Spread          `json:"spread"`
+	Ended  string            `json:"ended,omitempty"` // reason for ending early
+}
+
+func (rs *workloadRuns) failures() (all []string) {
+	if rs.Ended != "" {
+		all = append(all, fmt.Sprintf("ended early, after %d rounds: %s", len(rs.Rounds), rs.Ended))
+	}
+	for i, w := range rs.Rounds {
+		for _, failure := range w.Failures {
+			if len(rs.Rounds) > 1 {
+				failure = fmt.Sprintf("run %d: %s", i+1, failure)
+			}
+			all = append(all, failure)
+		}
+	}
+	return all
+}
+
+// summary returns the results of a single round, or the spread of several rounds.
+func (rs *workloadRuns) summary() (statements, []table.Writer) {
+	if len(rs.Rounds) > 1 {
+		return nil, []table.Writer{spreadTable(len(rs.Rounds), rs.Spread)}
+	}
+	return rs.Rounds[0].results(), rs.Rounds[0].tables()
+}
+
+func (rs *workloadRuns) write(out io.Writer, markdown bool) {
+	first := rs.Rounds[0]
+	results, tables := rs.summary()
+	fmt.Fprintf(out, "%s\n\n", first.Conditions.Command)
+	append(first.facts(), results...).write(out)
+	for _, t := range tables {
+		fmt.Fprintf(out, "\n%s\n", render(t, markdown))
+	}
+	fmt.Fprintln(out)
+	problems("", first.Warnings, rs.failures()).write(out)
+}
+
+func (rs *workloadRuns) page() *page {
+	first := rs.Rounds[0]
+	name := first.Conditions.Command
+	p := &page{Title: name, Load: name, Facts: first.facts(), Warnings: first.Warnings, Failures: rs.failures(),
+		Phases: first.Streams[0].Phases}
+	results, tables := rs.summary()
+	p.Results = results
+	for _, t := range tables {
+		p.add(t)
+	}
+	p.setFlame(&first.whole)
+	for i, w := range rs.Rounds {
+		for _, s := range w.Streams {
+			label := s.Name
+			if len(rs.Rounds) > 1 {
+				label += fmt.Sprint(", run ", i+1)
+			}
+			p.Lines = append(p.Lines, lineOf(label, s.Report))
+		}
+	}
+	return p
+}
