@@ -23,6 +23,7 @@ const (
 type conn struct {
 	index  int // in worker.conns; used as the poller's key
 	target *target
+	server endpoint // of the last connect
 	state  connState
 	fd     int
 
@@ -64,7 +65,8 @@ func socketAddress(ap netip.AddrPort) (family int, sa unix.Sockaddr) {
 
 // dial starts a non-blocking connect; the outcome is reported as writability.
 func (c *conn) dial() error {
-	family, sa := socketAddress(c.target.load.ap)
+	c.server = c.target.server()
+	family, sa := socketAddress(c.server.ap)
 	fd, err := unix.Socket(family, unix.SOCK_STREAM, 0)
 	if err != nil {
 		return fmt.Errorf("socket: %w", err)
@@ -76,7 +78,7 @@ func (c *conn) dial() error {
 	}
 	if err := unix.Connect(fd, sa); err != nil && err != unix.EINPROGRESS {
 		_ = unix.Close(fd)
-		return fmt.Errorf("connect to %s: %w", c.target.load.addr, err)
+		return fmt.Errorf("connect to %s: %w", c.server.addr, err)
 	}
 	c.fd = fd
 	c.state = connConnecting
@@ -90,7 +92,7 @@ func (c *conn) connected(o *Options) error {
 		err = unix.Errno(code)
 	}
 	if err != nil {
-		return fmt.Errorf("connect to %s: %w", c.target.load.addr, err)
+		return fmt.Errorf("connect to %s: %w", c.server.addr, err)
 	}
 	if err := c.secure(o); err != nil {
 		return err

@@ -27,7 +27,7 @@ func (w *worker) connectAll() error {
 		}
 		now := w.run.nowNs()
 		if now >= deadline {
-			return fmt.Errorf("a connection to %s did not open, or got no response", pending[0].target.load.addr)
+			return fmt.Errorf("a connection to %s did not open, or got no response", pending[0].server.addr)
 		}
 		events, err := w.poll.wait(deadline - now)
 		if err != nil {
@@ -60,7 +60,8 @@ func (w *worker) fail(c *conn, why error) {
 		w.brokenCount++
 		c.downSinceNs = now
 	}
-	w.lastFailure = fmt.Errorf("%s: %w", c.target.load.addr, why)
+	w.lastFailure = fmt.Errorf("%s: %w", c.server.addr, why)
+	c.target.isLost.Store(true)
 	w.failPending(c, codeConnectionLost, why.Error())
 	c.disconnect()
 	c.retryNs = now + int64(reconnectPause)

@@ -84,7 +84,7 @@ func (c *conn) metadataOf(credentials wire.Credentials) func(*call) []hpack.Head
 		fields = fields[:0]
 		add(":method", "POST")
 		add(":scheme", scheme)
-		add(":authority", c.target.load.addr)
+		add(":authority", c.server.addr)
 		add(":path", "/apache.rocketmq.v2.MessagingService/"+next.method)
 		add("content-type", "application/grpc")
 		add("te", "trailers")
@@ -108,7 +108,7 @@ func (c *conn) metadataOf(credentials wire.Credentials) func(*call) []hpack.Head
 func (c *conn) callSettings(o *Options) {
 	t := c.target
 	c.greetings = 2
-	address := &pb.Address{Host: t.load.ap.Addr().String(), Port: int32(t.load.ap.Port())}
+	address := &pb.Address{Host: c.server.ap.Addr().String(), Port: int32(c.server.ap.Port())}
 	endpoints := &pb.Endpoints{Scheme: pb.AddressScheme_IPv4, Addresses: []*pb.Address{address}}
 	c.h2.start(&call{method: methodRoute, opaque: opaqueGreeting, timeout: callTimeout},
 		&pb.QueryRouteRequest{Topic: &pb.Resource{Name: t.topics[len(t.topics)-1]}, Endpoints: endpoints})

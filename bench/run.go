@@ -170,6 +170,7 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	workers := r.workers
 	r.workers = nil // each closes its own connections from now on
 	stopUsage := r.watchUsage()
+	stopFollowing := r.followMasters()
 	cpuBefore, began := processCPU(), time.Now()
 	r.plan(cmp.Or(r.startNs, r.nowNs()))
 	unwatch := context.AfterFunc(ctx, r.interrupt)
@@ -183,6 +184,7 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	passErr := stopPasses()
 	out.cores = (processCPU() - cpuBefore).Seconds() / time.Since(began).Seconds()
 	out.usage = stopUsage()
+	stopFollowing()
 	r.opts.cleanup.noteSent(out.mayBeStored())
 	if r.opts.pops() && r.opts.Groups > 0 {
 		r.opts.cleanup.noteHeld(invisibleTime)

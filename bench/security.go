@@ -68,7 +68,7 @@ func (c *conn) secure(o *Options) error {
 	if s.TLS == nil {
 		return nil
 	}
-	config := c.target.load.secure(s).TLS()
+	config := c.server.secure(s).TLS()
 	if o.Protocol == ProtocolGRPC {
 		config.NextProtos = []string{"h2"}
 	}
@@ -80,7 +80,7 @@ func (c *conn) secure(o *Options) error {
 	}
 	if err != nil {
 		return fmt.Errorf("TLS handshake with %s: %w; check the --tls flags; for a gRPC port without TLS, set --grpc-tls=false",
-			c.target.load.addr, err)
+			c.server.addr, err)
 	}
 	c.tls = secure
 	socket.deadline = time.Time{}

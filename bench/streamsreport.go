@@ -47,7 +47,7 @@ func workloadReportOf(name string, streams []Options, reports []*Report) *Worklo
 	var rate, generatorCores float64
 	for i, rep := range reports {
 		s := StreamReport{Name: streams[i].Mode, Kind: streams[i].Kind, Report: rep}
-		if rep.hasMissedRate || rep.lagFailure != "" {
+		if rep.hasMissedRate {
 			s.Limit = rep.limit()
 		}
 		for _, failure := range s.failures() {

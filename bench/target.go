@@ -10,6 +10,7 @@ import (
 	"sort"
 	"strconv"
 	"strings"
+	"sync/atomic"
 
 	"peregrine/bench/workload"
 	"peregrine/wire"
@@ -37,6 +38,10 @@ type target struct {
 	ownName    string // from the route or the broker's settings
 	topics     []string
 	queues     int // of each topic; the ids 0 … queues-1 are used
+
+	// See failover.go. Any goroutine may use these two.
+	isLost    atomic.Bool
+	successor atomic.Pointer[target]
 
 	missing      bool        // a topic does not exist yet
 	begins, ends []int64     // the offsets of each queue before the run; set only with consumers
@@ -120,19 +125,37 @@ func lookUpAt(addr, topic string, queues int, security client.Security) ([]*targ
 		if res.Code != 0 {
 			return nil, false, responseError("route of "+name, res)
 		}
-		targets, err := targetsOf(res.Body, name == topic, queues)
+		var route wire.TopicRouteData
+		if err := wire.DecodeBody(res.Body, &route); err != nil {
+			return nil, false, fmt.Errorf("route: %w", err)
+		}
+		targets, err := targetsOf(&route, name == topic, queues)
 		return targets, name == topic, err
 	}
-	return nil, false, fmt.Errorf("name server %s has no route for topic %s or the template %s; create the topic first",
-		addr, topic, templateTopic)
+	targets, err := allMasters(c, queues)
+	return targets, false, err
+}
+
+// allMasters is for a cluster that creates no topics by itself, and so has no template topic.
+func allMasters(namesrv *control, queues int) ([]*target, error) {
+	res, err := namesrv.call(wire.RequestGetBrokerClusterInfo, nil)
+	if err != nil {
+		return nil, err
+	}
+	var cluster wire.ClusterInfo
+	if res.Code != 0 || wire.DecodeBody(res.Body, &cluster) != nil {
+		return nil, fmt.Errorf("%w; create the topic first", responseError("the brokers of "+namesrv.addr, res))
+	}
+	var route wire.TopicRouteData
+	for name, b := range cluster.BrokerAddrTable {
+		route.BrokerDatas = append(route.BrokerDatas, b)
+		route.QueueDatas = append(route.QueueDatas, wire.QueueData{BrokerName: name, Perm: wire.PermWrite, WriteQueueNums: int32(queues)})
+	}
+	return targetsOf(&route, false, queues)
 }
 
 // targetsOf returns the writable masters of a route.
-func targetsOf(body []byte, exists bool, queues int) ([]*target, error) {
-	var route wire.TopicRouteData
-	if err := wire.DecodeBody(body, &route); err != nil {
-		return nil, fmt.Errorf("route: %w", err)
-	}
+func targetsOf(route *wire.TopicRouteData, exists bool, queues int) ([]*target, error) {
 	masters := map[string]string{}
 	for _, b := range route.BrokerDatas {
 		if addr, ok := b.BrokerAddrs[0]; ok {
@@ -370,20 +393,16 @@ func brokerFacts(c *control) (version string, settings map[string]string) {
 	if err == nil && info["brokerVersionDesc"] != "" {
 		version = info["brokerVersionDesc"]
 	}
+	if release, isPeregrine := info["peregrineRelease"]; isPeregrine { // it reports a version of Apache RocketMQ for compatibility
+		version = strings.TrimSpace("peregrine " + release)
+	}
 	all, err := brokerSettings(c)
 	if err != nil {
 		return version, nil
 	}
-	for key := range all {
-		if strings.HasPrefix(key, "peregrine.") { // peregrine reports an Apache RocketMQ version for compatibility
-			version = "peregrine as " + version
-			break
-		}
-	}
 	settings = map[string]string{}
 	for _, key := range []string{"brokerName", "brokerRole", "flushDiskType", "mappedFileSizeCommitLog", "mapedFileSizeCommitLog",
-		"transientStorePoolEnable",
-		"writeWithoutMmap", "useTLS", "messageIndexEnable"} {
+		"transientStorePoolEnable", "writeWithoutMmap", "useTLS", "messageIndexEnable", "enableControllerMode", "authorizationEnabled"} {
 		if value, ok := all[key]; ok {
 			settings[key] = value
 		}
