@@ -4,9 +4,12 @@ import (
 	"context"
 	"errors"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"peregrine/broker/front/frontend"
 	. "peregrine/broker/internal/harness"
 	"peregrine/internal/sysio"
 	"peregrine/internal/sysio/faultfs"
@@ -128,4 +131,31 @@ func TestRestoreNeedsRoomTimeAndAMatchingBackup(t *testing.T) {
 		testutil.Must(t, sysio.ReplaceWith(target, path, 0o600, []byte(content)))
 	}
 	expectRefused(t.Context(), target, false, "the log is not the one that the snapshot needs")
+}
+
+// The reservation stands for the responses to readers that have stalled, and leaves room for none.
+func TestReadOfTheLogWaitsForRoomForItsResponse(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		const budgetBytes = 32 << 20
+		b := Start(t, WithOptions(WithNetworkBudget(budgetBytes)), With("peregrine.eventLoops=1"))
+		sendLarge(b, "a", 20)
+		loop := b.Parts().Front.Loops()[0]
+		var holder *frontend.Conn
+		loop.Post(frontend.TaskFunc(func() {
+			holder = slices.Collect(loop.Conns)[0]
+			holder.Net.Reserve(budgetBytes, true)
+		}))
+		b.Settle()
+		began := time.Now()
+		time.AfterFunc(time.Second, func() { loop.Post(frontend.TaskFunc(func() { holder.Net.Release(budgetBytes, true) })) })
+		reader := sourceOf(t, "master", b)
+		_, _, err := reader.ReadLog(t.Context(), 0, 0)
+		testutil.Must(t, err)
+		testutil.Equal(t, "whether a read without a body has waited", time.Since(began) >= time.Second, false)
+		_, data, err := reader.ReadLog(t.Context(), 0, 300_000)
+		testutil.Must(t, err)
+		testutil.Equal(t, "whether a large read has waited", time.Since(began) >= time.Second, true)
+		testutil.Equal(t, "the bytes", len(data), 300_000)
+	})
 }

@@ -8,6 +8,9 @@ const (
 	RequestReadLog RequestCode = 29012
 )
 
+// ReadLogBytesMax bounds the body of a response to READ_LOG.
+const ReadLogBytesMax = 1 << 20
+
 // ReadLogRequestHeader is the header of READ_LOG. The response has fewer bytes than MaxBytes at the
 // end of a file or of the log, and none if Offset is not in the log.
 type ReadLogRequestHeader struct {

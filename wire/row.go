@@ -147,6 +147,9 @@ const (
 	// ReadsOldRecords marks a processor that may wait for the disk to read messages or their store
 	// times. It runs on a disk worker, so that a slow disk leaves the control workers free.
 	ReadsOldRecords
+	// SendsLog marks a request for up to maxBytes of the log. It waits on its loop until there is
+	// room for its response, and then runs on a disk worker.
+	SendsLog
 )
 
 // IsPeregrines reports whether the request is peregrine's own, which Apache RocketMQ never sends.

@@ -356,7 +356,7 @@ var supportedCodes = []SupportedCode{
 		ServedBy: ByThisNode,
 		Header:   GetSnapshotRequestHeader{}, Response: GetSnapshotResponseHeader{}},
 	{Code: RequestReadLog, Name: "READ_LOG", Need: "super",
-		ServedBy: ByThisNode, Traits: ReadsOldRecords,
+		ServedBy: ByThisNode, Traits: SendsLog,
 		Header: ReadLogRequestHeader{}, Response: ReadLogResponseHeader{}},
 	{Code: RequestForwardConnection, Name: "FORWARD_CONNECTION", Need: "super",
 		ServedBy: ByThisNode, Traits: ForNodesOnly},

@@ -24,6 +24,10 @@ type controlJob struct {
 	frame      []byte
 	to         sender
 	misreading wire.Misreading
+
+	// With keepsResponse, Run leaves the response for End to write.
+	keepsResponse bool
+	response      *buffer.Buffer
 }
 
 // misreading returns how the peer would take a failure of cmd. A node that has forwarded cmd needs
@@ -196,7 +200,7 @@ func (j *controlJob) serve(worker *frontend.Worker, w *workerState) (outcome fro
 			s.front.Panicked(v, "code", cmd.Code)
 			c.reply = frontend.ErrPanic.Reply()
 		}
-		outcome = c.finish()
+		outcome = c.finish(j)
 	}()
 	c.run(j.to)
 	return outcome // the deferred function sets it, with or without a panic
@@ -319,7 +323,7 @@ func (c *controlCall) respondLater() func(*buffer.Buffer) {
 }
 
 // finish responds, unless the request waits for the tier or has become asynchronous.
-func (c *controlCall) finish() frontend.Outcome {
+func (c *controlCall) finish(j *controlJob) frontend.Outcome {
 	defer buffer.Put(c.lent)
 	c.conn.server.front.Throttled(c.reply.Cause, c.reply.Remark)
 	if c.fetched != nil {
@@ -338,6 +342,11 @@ func (c *controlCall) finish() frontend.Outcome {
 	}
 	if c.response != nil {
 		outcome.Bytes = len(c.response.B)
+	}
+	if j.keepsResponse {
+		j.response = c.response
+		outcome.Next = frontend.Done
+		return outcome
 	}
 	c.conn.Respond(c.response)
 	return outcome

@@ -44,7 +44,7 @@ func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 	}
 	row := cmd.Row()
 	// A request that this port does not serve also goes to a worker, which rejects it.
-	if !row.RunsOn.IsLoop() || !c.portServes(row) {
+	if isOnLoop := row.RunsOn.IsLoop() || row.Has(wire.SendsLog); !isOnLoop || !c.portServes(row) {
 		c.submit(cmd, frame)
 		return
 	}
@@ -69,6 +69,8 @@ func (c *conn) Receive(cmd *wire.Command, frame []byte) {
 		if !c.tryCommit(cmd) {
 			c.submit(cmd, frame)
 		}
+	default:
+		c.readLog(cmd, frame)
 	}
 }
 

@@ -115,9 +115,6 @@ func (s *service) readSnapshot(r *Request, p snapshot.Purpose, h wire.GetSnapsho
 	return success(wire.GetSnapshotResponseHeader{Last: last}, data)
 }
 
-// logBytesMax bounds the body of a response to READ_LOG.
-const logBytesMax = 1 << 20
-
 func (s *service) readLog(r *Request, h wire.ReadLogRequestHeader) wire.Reply {
 	if err := s.Snapshots.CheckBackup(); err != nil {
 		return failure(wire.ResponseSystemError, err.Error())
@@ -126,7 +123,7 @@ func (s *service) readLog(r *Request, h wire.ReadLogRequestHeader) wire.Reply {
 		s.Snapshots.NoteBackup()
 	}
 	// A new buffer for each request would keep the garbage collector running, which delays sends.
-	size := int(min(max(h.MaxBytes, 0), logBytesMax))
+	size := int(min(max(h.MaxBytes, 0), wire.ReadLogBytesMax))
 	r.Lent = buffer.Get(size)
 	extent, data, err := s.Snapshots.ReadLog(r.Lent.B, message.PhyOffset(h.Offset), size)
 	if err != nil {
