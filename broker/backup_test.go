@@ -77,9 +77,9 @@ func (s *source) ReadLog(ctx context.Context, offset int64, n int) (backup.Exten
 	return backup.Extent(h), data, err
 }
 
-func (s *source) ReadSnapshot(ctx context.Context, sequence int64) ([]byte, bool, error) {
+func (s *source) ReadSnapshot(ctx context.Context, baseTime, sequence int64) ([]byte, bool, error) {
 	var h wire.GetSnapshotResponseHeader
-	data, err := s.call(ctx, wire.RequestGetBackupSnapshot, wire.GetSnapshotRequestHeader{Sequence: sequence}, &h)
+	data, err := s.call(ctx, wire.RequestGetBackupSnapshot, wire.GetSnapshotRequestHeader{Sequence: sequence, BaseTime: baseTime}, &h)
 	return data, h.Last, err
 }
 
@@ -399,15 +399,18 @@ func TestBackupGoesOnWithAnotherReplica(t *testing.T) {
 
 func TestBackupOutlastsAFailover(t *testing.T) {
 	t.Parallel()
-	master, slave := Start(t, AsReplica(), With(smallLog...)).Pair()
-	sendLarge(master, "a", 7)
-	target := faultfs.New()
-	save(t, target, sourceOf(t, "master", master), sourceOf(t, "slave", slave).once(wire.RequestReadLog, 2, func() {
-		master.Shutdown()
-		slave.Promote(2, 2)
-		sendLarge(slave, "b", 2)
-	}))
-	expectLarge(t, restored(t, target, slave, With(smallLog...)), "aaaaaaabb")
+	InVirtualTime(t, func(t *testing.T) {
+		master, slave := Start(t, AsReplica(), With(smallLog...)).Pair()
+		nextMoment()
+		sendLarge(master, "a", 7)
+		target := faultfs.New()
+		save(t, target, sourceOf(t, "master", master), sourceOf(t, "slave", slave).once(wire.RequestReadLog, 2, func() {
+			master.Shutdown()
+			slave.Promote(2, 2)
+			sendLarge(slave, "b", 2)
+		}))
+		expectLarge(t, restored(t, target, slave, With(smallLog...)), "aaaaaaabb")
+	})
 }
 
 func TestBackupPassesOverASlaveThatLags(t *testing.T) {

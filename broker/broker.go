@@ -294,6 +294,7 @@ func (b *Broker) runScheduler(ctx context.Context) {
 	// and not that it was never written.
 	b.reviewActivity()
 	b.persist()
+	b.role.snapshots.KeepBases()
 	for {
 		select {
 		case <-ctx.Done():

@@ -51,8 +51,12 @@ func pulled(b *Broker) (got string) {
 	return got
 }
 
-// Each step changes another kind of state, and all steps lie between two runs.
-func TestRestoreGoesBackToAnyMomentBetweenTwoRuns(t *testing.T) {
+func TestRestoreGoesBackToAnyMomentBetweenTwoRuns(t *testing.T) { expectEachMoment(t, true) }
+
+func TestRestoreGoesBackToAnyMomentBeforeTheFirstRun(t *testing.T) { expectEachMoment(t, false) }
+
+// expectEachMoment takes steps that each change another kind of state, and restores to each step.
+func expectEachMoment(t *testing.T, hasEarlierRun bool) {
 	t.Parallel()
 	InVirtualTime(t, func(t *testing.T) {
 		b, target := Start(t, With(smallLog...)), faultfs.New()
@@ -60,7 +64,10 @@ func TestRestoreGoesBackToAnyMomentBetweenTwoRuns(t *testing.T) {
 		b.Admin.CreateTopic("T", 1)
 		b.UpdateGroup(`{"groupName":"g"}`)
 		sendLarge(b, "a", 2)
-		first := save(t, target, sourceOf(t, "master", b))
+		first := b.Began.Truncate(time.Second).Add(time.Second)
+		if time.Sleep(time.Second); hasEarlierRun {
+			save(t, target, sourceOf(t, "master", b))
+		}
 
 		describe := func(b *Broker) string {
 			b.Settle()
@@ -101,11 +108,11 @@ func TestRestoreGoesBackToAnyMomentBetweenTwoRuns(t *testing.T) {
 			}
 			earlier.Shutdown()
 		}
-		for _, outside := range []time.Time{first.Moment().Add(-time.Second), last.Moment().Add(time.Second)} {
+		for _, outside := range []time.Time{first.Add(-time.Second), last.Moment().Add(time.Second)} {
 			o := restoreOptions(target, b)
 			o.Until = outside
 			_, err := backup.Restore(t.Context(), o)
-			expectError(t, err, "it covers "+first.Moment().Format(time.DateTime)+" to "+last.Moment().Format(time.DateTime))
+			expectError(t, err, "it covers "+first.Format(time.DateTime)+" to "+last.Moment().Format(time.DateTime))
 		}
 	})
 }
@@ -232,7 +239,10 @@ func TestDamagedFileOfABackupIsNamedAndReplaced(t *testing.T) {
 	b, target := Start(t, With(smallLog...)), faultfs.New()
 	master := sourceOf(t, "master", b)
 	sendLarge(b, "a", 7)
-	save(t, target, master)
+	// With a Keep of 0 the backup has no base, which could stand in for the damaged snapshot.
+	_, err := backup.Save(t.Context(), backup.Options{FS: target, Dir: backupDir, Broker: "test", Master: master,
+		Progress: func(int64, int64) {}})
+	testutil.Must(t, err)
 	for path, content := range filesOf(target, backupDir) {
 		info, err := target.Stat(path)
 		testutil.Must(t, err)

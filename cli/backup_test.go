@@ -118,7 +118,8 @@ func TestBackupOfTheFirstFormatIsRestoredAndContinued(t *testing.T) {
 	expectCommand(t, "backup "+dir+at, exit.OK, "broker-a")
 	generations, err := backup.List(sysio.OS{}, filepath.Join(dir, "broker-a"))
 	testutil.Must(t, err)
-	testutil.Equal(t, "whether a second generation continues the first", len(generations) == 2 && generations[1].Continues, true)
+	testutil.Equal(t, "the generations", len(generations), 2)
+	testutil.Equal(t, "the moment that the second generation continues", generations[1].Since, generations[0].Moment())
 
 	store = filepath.Join(t.TempDir(), "store")
 	expectCommand(t, "restore --from "+dir+" --store "+store+testSizes, exit.OK, "restored")

@@ -30,4 +30,6 @@ type ReadLogResponseHeader struct {
 	SegmentBytes int64  `wire:"segmentBytes"`
 	IsMaster     bool   `wire:"master"`
 	HasTier      bool   `wire:"tier"`
+	// BaseTime is the time of the broker's oldest base snapshot, in milliseconds, or 0.
+	BaseTime int64 `wire:"baseTime"`
 }

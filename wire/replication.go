@@ -8,6 +8,9 @@ const RequestGetSnapshot RequestCode = 29010
 // connection, and 0 begins a snapshot.
 type GetSnapshotRequestHeader struct {
 	Sequence int64 `wire:"sequence"`
+	// BaseTime, in GET_BACKUP_SNAPSHOT, asks for the base snapshot that READ_LOG has named, in
+	// place of the present state.
+	BaseTime int64 `wire:"baseTime,omitempty"`
 }
 
 // GetSnapshotResponseHeader is the response header of GET_SNAPSHOT. An empty body without Last

@@ -158,9 +158,9 @@ func (s backupSource) ReadLog(ctx context.Context, offset int64, n int) (backup.
 	return backup.Extent(h), data, err
 }
 
-func (s backupSource) ReadSnapshot(ctx context.Context, sequence int64) ([]byte, bool, error) {
+func (s backupSource) ReadSnapshot(ctx context.Context, baseTime, sequence int64) ([]byte, bool, error) {
 	var h wire.GetSnapshotResponseHeader
-	data, err := s.call(ctx, wire.RequestGetBackupSnapshot, wire.GetSnapshotRequestHeader{Sequence: sequence}, &h)
+	data, err := s.call(ctx, wire.RequestGetBackupSnapshot, wire.GetSnapshotRequestHeader{Sequence: sequence, BaseTime: baseTime}, &h)
 	return data, h.Last, err
 }
 

@@ -63,12 +63,8 @@ func (a *app) showGenerations(dir string, read func(dir string) ([]backup.Listed
 		if err != nil {
 			return flawed, err
 		}
-		for i, g := range generations {
-			time := g.Moment().UnixMilli()
-			since := time
-			if g.Continues {
-				since = generations[i-1].Moment().UnixMilli()
-			}
+		for _, g := range generations {
+			since, time := g.Since.UnixMilli(), g.Moment().UnixMilli()
 			a.out.Row(map[string]any{"broker": name, "since": since, "time": time, "logBytes": g.LogBytes(), "problems": g.Problems},
 				name, output.Time(since), output.Time(time), humanize.IBytes(uint64(g.LogBytes())), fmt.Sprint(len(g.Problems)))
 			flawed += min(len(g.Problems), 1)

@@ -48,7 +48,7 @@ func (s *simulation) restoreBackup(step) {
 	s.backupDisk = nil
 	s.down(killed)
 	generations, _ := backup.List(disk, filepath.Join(dir, brokerName))
-	for i := len(generations) - 1; i > 0 && generations[i].Continues; i-- {
+	for i := len(generations) - 1; i > 0 && generations[i].Since.Equal(generations[i-1].Moment()); i-- {
 		_ = disk.Remove(filepath.Join(dir, brokerName, generations[i].Snapshot))
 	}
 	o := backup.RestoreOptions{FS: disk, Config: s.node.cfg, From: dir, DeletionsIn: topics.DeletionsIn, Progress: func(int64, int64) {},
@@ -76,9 +76,10 @@ func (b backupSource) ReadLog(_ context.Context, offset int64, n int) (backup.Ex
 	return backup.Extent(h), data, err
 }
 
-func (b backupSource) ReadSnapshot(_ context.Context, sequence int64) (data []byte, isLast bool, err error) {
+func (b backupSource) ReadSnapshot(_ context.Context, baseTime, sequence int64) (data []byte, isLast bool, err error) {
 	var h wire.GetSnapshotResponseHeader
-	data, err = bodyOf(b.s.call(wire.RequestGetBackupSnapshot, &wire.GetSnapshotRequestHeader{Sequence: sequence}, nil), &h)
+	request := &wire.GetSnapshotRequestHeader{Sequence: sequence, BaseTime: baseTime}
+	data, err = bodyOf(b.s.call(wire.RequestGetBackupSnapshot, request, nil), &h)
 	return data, h.Last, err
 }
 

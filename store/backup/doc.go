@@ -6,6 +6,7 @@
 //	save.go     one run of a backup
 //	transfer.go the part of a run that reads the log from one replica
 //	state.go    the snapshot of a generation, and its shared parts
+//	base.go     the generation from before the first run
 //	verify.go   finding damage, and listing the generations
 //	settings.go the settings that a restore must not weaken
 //	restore.go  a store from a backup
@@ -38,6 +39,8 @@
 //  3. It copies a snapshot. The snapshot comes after the long step, because its pending messages
 //     and consumer offsets need the log as it is at that time.
 //  4. It copies what the log has gained, up to the end of the snapshot.
+//  5. Unless it continues an earlier generation, it copies the broker's oldest base snapshot. That
+//     becomes a generation too, so a first backup after a mistake can undo the mistake.
 //
 // A piece that the directory already has is kept if the replica has the same last record and
 // end-of-file mark. A failover or a power cut can give the offsets of that piece to other records,

@@ -39,6 +39,11 @@ type branch struct {
 
 // Generation is what one run has saved.
 type Generation struct {
+	// IsBase means that the snapshot is a base snapshot, which the broker had kept; see addBase.
+	// Time is then of the broker's clock, End can be within a piece, and a run's generation
+	// follows.
+	IsBase  bool   `json:"isBase,omitempty"`
+	History string `json:"history,omitempty"` // of the tables; see statelog.Log
 	// Time is when the snapshot began. The generation has all that the replica had then.
 	Time time.Time `json:"time"`
 	// First and End bound its log, and Newest is the highest store time in the piece before End.
@@ -136,12 +141,22 @@ func (m *manifest) expire(since time.Time) (hasChanged bool) {
 	var times []time.Time
 	for _, b := range m.Branches {
 		for _, g := range b.Generations {
-			times = append(times, g.Time)
+			// A base does not count, or it could take the place of the last run before a loss.
+			if !g.IsBase {
+				times = append(times, g.Time)
+			}
 		}
 	}
-	for ; len(times) > generationsMin && times[1].Before(since); times = times[1:] {
-		hasChanged = true
+	for len(times) > 0 {
 		b := m.Branches[0]
+		switch isBase := b.Generations[0].IsBase; {
+		case isBase && times[0].Before(since):
+		case !isBase && len(times) > generationsMin && times[1].Before(since):
+			times = times[1:]
+		default:
+			return hasChanged
+		}
+		hasChanged = true
 		b.Generations = b.Generations[1:]
 		if len(b.Generations) == 0 {
 			m.Branches = m.Branches[1:]
@@ -225,7 +240,7 @@ func (d directory) readManifestFile(name string) (*manifest, error) {
 }
 
 func (b *branch) isInvalid() bool {
-	if b == nil || b.SegmentBytes <= 0 || len(b.Generations) == 0 {
+	if b == nil || b.SegmentBytes <= 0 || len(b.Generations) == 0 || b.newest().IsBase {
 		return true
 	}
 	first := b.Generations[0].First

@@ -159,9 +159,10 @@ func (r *restorer) choose() (state *snapshot.Manifest, err error) {
 }
 
 // covering returns the branch from which a moment can be restored, or nil, and those of its
-// generations that are not later than the moment.
+// generations that are not later than the moment. The oldest such branch wins, because the base of
+// a later branch can reach back to a time whose messages the broker has lost since.
 func (m *manifest) covering(moment time.Time) (*branch, []Generation) {
-	for _, b := range slices.Backward(m.Branches) {
+	for _, b := range m.Branches {
 		later := slices.IndexFunc(b.Generations, func(g Generation) bool { return g.Moment().After(moment) })
 		if later > 0 {
 			return b, b.Generations[:later]
@@ -181,13 +182,14 @@ func (r *restorer) endAfter(g Generation) (int64, error) {
 		if p.Newest <= until {
 			continue
 		}
+		start := max(p.Start, g.End)
 		if err := r.dir.copyPiece(io.Discard, p); errors.Is(err, errDamaged) && r.SkipsDamaged {
 			r.Warn(fmt.Errorf("%w; the restore ends before that file", err))
-			return p.Start, nil
+			return start, nil
 		} else if err != nil {
 			return 0, withRemedy(err)
 		}
-		_, end, err := r.dir.scanLog(r.dir.file(p.name()), p.Start, p.Start, p.End, isEarlier)
+		_, end, err := r.dir.scanLog(r.dir.file(p.name()), p.Start, start, p.End, isEarlier)
 		return end, err
 	}
 	return r.branch.newest().End, nil

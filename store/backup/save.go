@@ -23,6 +23,7 @@ type Extent struct {
 	Instance, History        string
 	First, End, SegmentBytes int64
 	IsMaster, HasTier        bool
+	BaseTime                 int64
 }
 
 // Replica is a running master or slave.
@@ -32,7 +33,8 @@ type Replica interface {
 	// log, and none if the offset is not in the log. It is safe for concurrent use.
 	ReadLog(ctx context.Context, offset int64, n int) (Extent, []byte, error)
 	// ReadSnapshot returns a part of the stream of a snapshot. sequence counts the calls from 0.
-	ReadSnapshot(ctx context.Context, sequence int64) (data []byte, isLast bool, _ error)
+	// baseTime is that of an Extent, or 0 for the present state.
+	ReadSnapshot(ctx context.Context, baseTime, sequence int64) (data []byte, isLast bool, _ error)
 }
 
 // Options are the input of Save.
@@ -111,7 +113,7 @@ func Save(ctx context.Context, o Options) (Result, error) {
 	if err := snapshot.CheckRoom(s.FS, s.total, s.dir.path); err != nil {
 		return Result{}, fmt.Errorf("%w, or a lower --keep", err)
 	}
-	result, log, err := s.saveFromAny(ctx)
+	result, log, source, err := s.saveFromAny(ctx)
 	if sysio.IsNoSpace(err) {
 		// Give the space back, since a full disk may harm other programs or the broker itself.
 		return Result{}, cmp.Or(s.prune(s.listed),
@@ -120,6 +122,7 @@ func Save(ctx context.Context, o Options) (Result, error) {
 		return Result{}, err
 	}
 	s.add(result.Generation, log)
+	source.addBase()
 	return result, s.commit()
 }
 
@@ -245,11 +248,11 @@ func (s *saver) listFiles() error {
 	return nil
 }
 
-func (s *saver) saveFromAny(ctx context.Context) (result Result, log []piece, err error) {
+func (s *saver) saveFromAny(ctx context.Context) (result Result, log []piece, t *transfer, err error) {
 	replicas := append(slices.Clone(s.Slaves), s.Master)
 	for i, r := range replicas {
 		isLast := i == len(replicas)-1
-		t := &transfer{saver: s, ctx: ctx, source: r, takesCorrupt: isLast, matching: map[int64]piece{}}
+		t = &transfer{saver: s, ctx: ctx, source: r, takesCorrupt: isLast, matching: map[int64]piece{}}
 		result.Source = r
 		result.Generation, log, err = t.run()
 		result.Copied = s.copied
@@ -258,7 +261,7 @@ func (s *saver) saveFromAny(ctx context.Context) (result Result, log []piece, er
 		}
 		s.Warn(fmt.Errorf("%w; going on with %s", err, replicas[i+1]))
 	}
-	return result, log, err
+	return result, log, t, err
 }
 
 // commit makes s.previous the backup.

@@ -22,6 +22,7 @@ const partBytesMin = 64 << 10
 // snapshotReader reads the stream of a snapshot from the source of a transfer.
 type snapshotReader struct {
 	*transfer
+	baseTime int64
 	sequence int64
 	unread   bytes.Reader
 	isLast   bool
@@ -29,7 +30,7 @@ type snapshotReader struct {
 
 func (r *snapshotReader) Read(p []byte) (int, error) {
 	for r.unread.Len() == 0 && !r.isLast {
-		data, isLast, err := r.source.ReadSnapshot(r.ctx, r.sequence)
+		data, isLast, err := r.source.ReadSnapshot(r.ctx, r.baseTime, r.sequence)
 		if err != nil {
 			return 0, sourceError{err}
 		}
@@ -99,9 +100,13 @@ func (w *partWriter) close() (err error) {
 func (t *transfer) copySnapshot(g *Generation) error {
 	parts := &partWriter{transfer: t}
 	defer parts.close()
+	stream := &snapshotReader{transfer: t}
+	if g.IsBase {
+		stream.baseTime = g.Time.UnixMilli()
+	}
 	err := sysio.Replace(t.FS, t.dir.file(g.Snapshot), fileMode, func(file sysio.File) error {
 		w := bufio.NewWriter(io.NewOffsetWriter(file, 0))
-		_, err := snapshot.Split(&snapshotReader{transfer: t}, snapshot.ForBackup, w, partBytesMin, parts)
+		_, err := snapshot.Split(stream, snapshot.ForBackup, w, partBytesMin, parts)
 		return cmp.Or(err, w.Flush())
 	})
 	if err != nil {

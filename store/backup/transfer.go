@@ -64,7 +64,7 @@ func (t *transfer) run() (g Generation, log []piece, _ error) {
 		return g, nil, err
 	}
 
-	g = Generation{Time: time.Now().UTC(), HasTier: extent.HasTier, Settings: t.Settings}
+	g = Generation{Time: time.Now().UTC(), History: extent.History, HasTier: extent.HasTier, Settings: t.Settings}
 	g.Snapshot = fmt.Sprint(snapshotPrefix, g.Time.UnixNano())
 	// The start of the log is read before the snapshot. A message that retention deletes after this
 	// may still be pending in the snapshot.

@@ -67,8 +67,8 @@ func (s *saver) verifyOld(present map[string]sysio.Info) error {
 // Listed is a generation as List shows it.
 type Listed struct {
 	Generation
-	// Continues means that each moment since the generation before can be restored too.
-	Continues bool
+	// Since is the first of the moments up to Moment that can all be restored.
+	Since time.Time
 	// Problems are the damaged files and the corrupt records that the generation needs.
 	Problems []string
 }
@@ -113,9 +113,14 @@ func Verify(ctx context.Context, fsys sysio.FS, dir string, progress func(done, 
 
 func (m *manifest) list(problems map[string]error) (list []Listed) {
 	for _, b := range m.Branches {
-		for i, g := range b.Generations {
-			l := Listed{Generation: g, Continues: i > 0}
-			names := append([]string{g.Snapshot}, g.Parts...)
+		since := b.Generations[0].Moment()
+		var names []string
+		for _, g := range b.Generations {
+			names = slices.Concat(names, []string{g.Snapshot}, g.Parts)
+			if g.IsBase {
+				continue // it is listed as a part of the run after it
+			}
+			l := Listed{Generation: g, Since: since}
 			for _, p := range b.between(g.First, g.End) {
 				names = append(names, p.name())
 				for _, c := range p.Corrupt {
@@ -128,6 +133,7 @@ func (m *manifest) list(problems map[string]error) (list []Listed) {
 				}
 			}
 			list = append(list, l)
+			since, names = g.Moment(), nil
 		}
 	}
 	return list

@@ -10,6 +10,7 @@
 //	files.go    which files are state, and how they are read and written; the tier uses it too
 //	stream.go   the format in which a master sends a snapshot
 //	split.go    how backups share the large files of a stream
+//	base.go     how an earlier snapshot, which the broker has kept, is sent to a backup
 //	stage.go    a snapshot that a replica has received, and its commit
 //	install.go  what the next open of the store does with it
 //	target.go   the empty directory that a restore fills

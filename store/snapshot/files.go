@@ -117,6 +117,8 @@ type Source struct {
 	WithoutUsers bool
 }
 
+func (s Source) withholds(name string) bool { return s.WithoutUsers && name == usersPath }
+
 // File is a state file, which stays readable if it is replaced.
 type File struct {
 	Path     string // relative to the store directory, with slashes
@@ -239,8 +241,7 @@ func (s Source) list(p Purpose, dirs []string) (files []sysio.Info, _ error) {
 		}
 		for _, e := range entries {
 			e.Name = path.Join(filepath.ToSlash(relative), e.Name)
-			isWithheld := s.WithoutUsers && e.Name == usersPath
-			if !e.Dir && p.includes(e.Name) && !isWithheld {
+			if !e.Dir && p.includes(e.Name) && !s.withholds(e.Name) {
 				files = append(files, e)
 			}
 		}

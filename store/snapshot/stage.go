@@ -9,13 +9,11 @@ import (
 	"io/fs"
 	"math"
 	"os"
-	"path"
 	"path/filepath"
 	"strconv"
 
 	"peregrine/internal/message"
 	"peregrine/internal/sysio"
-	"peregrine/store/format"
 	"peregrine/store/internal/base"
 )
 
@@ -176,9 +174,8 @@ func (s *stager) begin(e Entry) error {
 	if err := s.finish(); err != nil {
 		return err
 	}
-	start, isNumbered := format.ParseFileName(path.Base(e.Path))
-	if isNumbered && path.Dir(e.Path) == format.MovedDirName && message.PhyOffset(start) >= s.omitsFrom {
-		s.omittedFrom = min(s.omittedFrom, message.PhyOffset(start))
+	if start, isMoved := MovedStart(e.Path); isMoved && start >= s.omitsFrom {
+		s.omittedFrom = min(s.omittedFrom, start)
 		return nil
 	}
 	file, err := s.dir.FS.OpenFile(s.dir.stagedPath(len(s.files)), os.O_RDWR|os.O_CREATE|os.O_EXCL, modeOf(e.Path))

@@ -44,6 +44,7 @@ func (s *Server) ReadLog(dst []byte, offset message.PhyOffset, n int) (h wire.Re
 	return wire.ReadLogResponseHeader{
 		Instance: s.instance, History: s.State.History(), First: int64(s.Store.MinPhy()), End: int64(s.Store.Wrote()),
 		SegmentBytes: s.Store.SegmentBytes(), IsMaster: !s.Store.CommitLog().IsReplica(), HasTier: s.Store.HasTier(),
+		BaseTime: int64(s.oldestBase().time),
 	}, data, err
 }
 

@@ -19,4 +19,16 @@ const (
 	repeatPause = 10 * time.Second
 	// lightBatch is the number of light queues that a slave writes at once.
 	lightBatch = 4096
+
+	// basePoll is the pause between two looks at the base snapshots, and basePause the pause after
+	// an attempt to write a base snapshot, which makes all services save their state.
+	basePoll  = time.Second
+	basePause = 5 * time.Second
+	// baseLogFactor bounds the writes and the space of base snapshots. The log must grow by so many
+	// times the size of a base snapshot before the next is written, and a base snapshot that is
+	// larger than baseBytesMin needs a log, or a log file, of so many times its size.
+	baseLogFactor = 32
+	baseBytesMin  = 1 << 20
+	// baseSumBytes is how much of the log the checksum of a base snapshot covers.
+	baseSumBytes = 64 << 10
 )

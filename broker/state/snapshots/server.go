@@ -4,9 +4,10 @@
 //	server.go   a master streams its state, in the responses to GET_SNAPSHOT
 //	replica.go  a slave fetches and commits it, and knows whether it lacks any
 //	backup.go   any replica gives a backup its snapshot and its log
+//	bases.go    any replica keeps earlier snapshots, so that a backup can reach back in time
 //
-// A master keeps no snapshot. It reads its files while a slave asks for them, so sends go on, and a
-// session costs a few chunks of memory and the descriptors of one directory.
+// A master stores no snapshot for a slave. It reads its files while the slave asks for them, so
+// sends go on, and a session costs a few chunks of memory and the descriptors of one directory.
 package snapshots
 
 import (
@@ -28,6 +29,7 @@ import (
 	"peregrine/store"
 	"peregrine/store/light"
 	"peregrine/store/snapshot"
+	"peregrine/wire"
 )
 
 // State is the log of changes to the tables.
@@ -57,6 +59,9 @@ type Server struct {
 	instance string       // see wire.ReadLogResponseHeader
 	savedAt  atomic.Int64 // see BackupTime
 
+	bases       atomic.Pointer[[]base] // oldest first; published by the baseWriter
+	corruptBase atomic.Value           // the last base that could not be read
+
 	mu             sync.Mutex // guards the fields below; leaf
 	sessions       map[clients.ConnID]*session
 	lastForReplica time.Time
@@ -64,12 +69,13 @@ type Server struct {
 
 // session is one snapshot on its way to one connection.
 type session struct {
-	ctx     context.Context
-	cancel  context.CancelFunc
-	purpose snapshot.Purpose
-	chunks  chan chunk
-	filled  []byte // the next chunk; owned by the session's goroutine
-	next    int64  // the expected sequence number; the requests of a connection run in order
+	ctx      context.Context
+	cancel   context.CancelFunc
+	purpose  snapshot.Purpose
+	baseTime message.Millis // of the base snapshot that is sent, or 0 for the present state
+	chunks   chan chunk
+	filled   []byte // the next chunk; owned by the session's goroutine
+	next     int64  // the expected sequence number; the requests of a connection run in order
 }
 
 // chunk is a part of the stream, or the error that ends it.
@@ -97,10 +103,11 @@ func (s *Server) Stop() { s.loops.Stop() }
 var errNoSession = errors.New("the transfer of the state snapshot has expired or lost a request, and must begin again")
 
 // Read returns the next part of the snapshot for a connection, which is empty if it is not ready
-// yet. sequence counts the connection's requests, and 0 begins a new snapshot. closed ends with the
-// connection. The caller owns data.
-func (s *Server) Read(closed context.Context, conn clients.ConnID, p snapshot.Purpose, sequence int64) (data []byte, last bool, _ error) {
-	c, err := s.session(closed, conn, p, sequence)
+// yet. closed ends with the connection. The caller owns data.
+func (s *Server) Read(
+	closed context.Context, conn clients.ConnID, p snapshot.Purpose, h wire.GetSnapshotRequestHeader,
+) (data []byte, last bool, _ error) {
+	c, err := s.session(closed, conn, p, h)
 	if err != nil {
 		return nil, false, err
 	}
@@ -115,24 +122,26 @@ func (s *Server) Read(closed context.Context, conn clients.ConnID, p snapshot.Pu
 	}
 }
 
-func (s *Server) session(closed context.Context, conn clients.ConnID, p snapshot.Purpose, sequence int64) (*session, error) {
+func (s *Server) session(
+	closed context.Context, conn clients.ConnID, p snapshot.Purpose, h wire.GetSnapshotRequestHeader,
+) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := s.sessions[conn]
 	switch {
-	case c != nil && c.next == sequence:
+	case c != nil && c.next == h.Sequence:
 		return c, nil
 	case c != nil:
 		// The request is out of sequence, so cancel the session. It stays in the map until its
 		// goroutine has ended, so that repeated requests cannot pile up goroutines.
 		c.cancel()
 		return nil, errNoSession
-	case sequence != 0 || s.loops.Stopping():
+	case h.Sequence != 0 || s.loops.Stopping():
 		return nil, errNoSession
 	case len(s.sessions) >= sessionsMax:
 		return nil, fmt.Errorf("this broker is already sending %d snapshots of its state; try again later", sessionsMax)
 	}
-	c = &session{purpose: p, chunks: make(chan chunk)}
+	c = &session{purpose: p, baseTime: message.Millis(h.BaseTime), chunks: make(chan chunk)}
 	c.ctx, c.cancel = context.WithCancel(s.loops.Context())
 	s.sessions[conn] = c
 	if p == snapshot.ForReplica {
@@ -186,42 +195,55 @@ func (c *session) hand(next chunk) error {
 // write writes the whole stream. The order matters: the files cover all that precedes From before
 // they are read, and refer only to what precedes End afterwards.
 func (s *Server) write(c *session) error {
-	header := snapshot.Header{History: s.State.History()}
-	if header.History == "" {
+	if c.baseTime != 0 && c.purpose == snapshot.ForBackup {
+		return s.writeBase(c)
+	}
+	if s.State.History() == "" {
 		return errors.New("this master is still taking over, so it cannot send a snapshot of its topics, groups and users yet; try again")
 	}
-	dispatched := s.Engine.Dispatched()
 	// Go on if the tables cannot be saved. A save waits for the SyncStateSet, which may have too
 	// few members until this very slave has its snapshot. The older files are just as good, because
 	// retention keeps the records that they lack.
 	if err := s.State.Checkpoint(); err != nil {
 		s.Logger.Warn("sending a snapshot with older tables", "err", err)
 	}
-	header.From = max(min(dispatched, s.Store.RetainedFrom()), s.Store.MinPhy())
-	var err error
-	header.Version, err = dataformat.Read(s.Files.FS, s.Files.Root)
+	header, err := s.header()
 	if err != nil {
 		return err
 	}
-
 	w := snapshot.NewWriter(c, header)
 	if err := s.Files.EachFile(c.ctx, c.purpose, w.File); err != nil {
 		return err
 	}
+	_, err = s.finish(w)
+	return err
+}
+
+// header returns the header for the files as they are from now on.
+func (s *Server) header() (h snapshot.Header, err error) {
+	h.History = s.State.History()
+	dispatched := s.Engine.Dispatched()
+	h.From = max(min(dispatched, s.Store.RetainedFrom()), s.Store.MinPhy())
+	h.Version, err = dataformat.Read(s.Files.FS, s.Files.Root)
+	return h, err
+}
+
+// finish writes what follows the files, and returns the end of the log that the stream needs.
+func (s *Server) finish(w *snapshot.Writer) (end message.PhyOffset, _ error) {
 	if err := s.writeQueues(w); err != nil {
-		return err
+		return 0, err
 	}
 	deleted := s.Store.DeletedTopics()
 
 	// No state file reflects an unconfirmed record, so the slave has to dispatch the log only as
 	// far as it is confirmed now. It must not wait for more: a newly elected master may need this
 	// very slave in order to confirm the rest.
-	end := s.Store.Wrote()
+	end = s.Store.Wrote()
 	confirmed := min(end, s.Store.CommitLog().ConfirmLimit())
 	for topic, at := range deleted {
 		_ = w.Tombstone(topic, min(at, end))
 	}
-	return w.End(confirmed, end)
+	return end, w.End(confirmed, end)
 }
 
 func (s *Server) writeQueues(w *snapshot.Writer) error {

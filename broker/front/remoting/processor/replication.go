@@ -108,7 +108,7 @@ func (s *service) backupSnapshot(r *Request, h wire.GetSnapshotRequestHeader) wi
 }
 
 func (s *service) readSnapshot(r *Request, p snapshot.Purpose, h wire.GetSnapshotRequestHeader) wire.Reply {
-	data, last, err := s.Snapshots.Read(r.Context, r.Conn, p, h.Sequence)
+	data, last, err := s.Snapshots.Read(r.Context, r.Conn, p, h)
 	if err != nil {
 		return failure(wire.ResponseSystemError, err.Error())
 	}
