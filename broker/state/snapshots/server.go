@@ -114,6 +114,9 @@ func (s *Server) Read(
 	c.next++
 	select {
 	case next := <-c.chunks:
+		if next.last {
+			s.forget(conn, c) // a backup may ask for its next snapshot before the goroutine has ended
+		}
 		return next.data, next.last, next.err
 	case <-time.After(readWait):
 		// The chunk is not ready. Respond without data instead of waiting longer, since the caller
@@ -151,11 +154,17 @@ func (s *Server) session(
 		defer c.cancel()
 		defer context.AfterFunc(closed, c.cancel)()
 		s.serve(c)
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		delete(s.sessions, conn)
+		s.forget(conn, c)
 	})
 	return c, nil
+}
+
+func (s *Server) forget(conn clients.ConnID, c *session) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.sessions[conn] == c {
+		delete(s.sessions, conn)
+	}
 }
 
 func (s *Server) serve(c *session) {
