@@ -185,6 +185,14 @@
 //     does, apart from that record, also after a kill -9 or a repair.
 //   - migrate lets an empty slave follow the copy without a controller, and then promotes it.
 //
+// # Going back to a moment
+//
+// The step undo kills all nodes, and notes that moment. It starts them again, and behind the back
+// of the model it sends, pops, acknowledges and deletes topics, with a failover or a kill in
+// between. It then takes a backup, of which the first attempt is interrupted, and restores each
+// node to the noted moment on a new machine. The model accepts only what the first kill would have
+// left.
+//
 // # The model
 //
 // For each message of the script's own client, the model says one of three things:
@@ -264,6 +272,7 @@
 //	owed_test.go                       what retention must keep for a group; groups that lag
 //	smalldisk_, generatesmalldisk_test.go   disks that the broker fills; the check of progress
 //	backup_test.go                     a backup that replaces the disk
+//	undo_test.go                       a restore to the moment before a series of mistakes
 //	produce_, consume_, admin_, light_, lite_, faults_test.go   the steps
 //	resend_test.go                     producers that repeat their sends
 //	settings_test.go                   groups, users and other settings; queue locks

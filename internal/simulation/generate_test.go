@@ -146,7 +146,22 @@ func (g *generator) fill(workload, faults []choice, length int) script {
 			g.work()
 		}
 	}
+	g.insertUndos()
+	if g.IntN(2) == 0 {
+		g.insertAnywhere("save") // so that the moment may lie between two runs
+	}
 	return g.steps
+}
+
+// insertUndos adds two restores at any moments of the finished script.
+func (g *generator) insertUndos() {
+	for range 2 {
+		g.insertAnywhere(fmt.Sprint("undo interrupt=", g.IntN(40)))
+	}
+}
+
+func (g *generator) insertAnywhere(line string) {
+	g.steps = slices.Insert(g.steps, 1+g.IntN(len(g.steps)), parseScript(line)...)
 }
 
 // weighted repeats by its weight each choice that the features allow. It drops one in oneIn.

@@ -80,6 +80,7 @@ func generateSmallDisk(seed uint64) script {
 			g.fillWithBacklogs()
 		}
 	}
+	g.insertUndos()
 	return g.steps
 }
 

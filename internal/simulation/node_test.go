@@ -101,6 +101,9 @@ type node struct {
 	capacity int64    // of disk
 	process  *process // nil while no broker runs
 
+	// earlierLosses has what the broker had told its operator before a restore replaced its store.
+	earlierLosses string
+
 	clockOffset time.Duration // from the clock of the clients
 	// dropsAll lets a power cut keep nothing that was not synced. A torn log excuses some repeats.
 	dropsAll bool

@@ -158,7 +158,7 @@ func (s *simulation) keptInQueueFor(m *sent) (group string) {
 func (s *simulation) listsLossOf(group string) bool {
 	return slices.ContainsFunc(s.nodes(), func(n *node) bool {
 		text, _ := sysio.ReadFile(n.disk, path.Join(root, datadir.LossesName)) // the file is usually missing
-		for line := range strings.Lines(string(text)) {
+		for line := range strings.Lines(n.earlierLosses + string(text)) {
 			_, groups, _ := strings.Cut(line, "[groups=")
 			groups, _, _ = strings.Cut(groups, " ")
 			if slices.Contains(strings.Split(groups, ","), group) {

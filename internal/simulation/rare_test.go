@@ -28,6 +28,12 @@ const (
 	returnsAfterRemoval   = "returns of a broker name that the controllers had removed"
 )
 
+// These keys count the work of the step undo.
+const (
+	undoneMistakes  = "restores to a moment before the backup"
+	undoneDeletions = "deletions of a topic that a restore had to undo"
+)
+
 // These rare steps need a small disk.
 const (
 	filledDisks       = "floods that have filled a disk until sends stayed rejected"
@@ -62,7 +68,7 @@ func (s *simulation) countCrashesInRetention() {
 
 // smallDiskSteps returns the rare steps that only some of the seeds with a small disk reach.
 func smallDiskSteps() []string {
-	names := []string{rejectedSendBacks, movedSendBacks, unsubscriptions, restoredBackups}
+	names := []string{rejectedSendBacks, movedSendBacks, unsubscriptions, restoredBackups, undoneMistakes}
 	return append(names, slices.Sorted(maps.Values(crashesInRetention))...)
 }
 

@@ -130,6 +130,7 @@ var steps = map[string]func(*simulation, step){
 	"arm": (*simulation).arm, "switch": (*simulation).switchFeature, "lose": (*simulation).lose,
 	"verify": (*simulation).verify, "repair": (*simulation).repair, "restore": (*simulation).restore, "backup": (*simulation).restoreBackup,
 	"save":    func(s *simulation, _ step) { s.saveBackup() },
+	"undo":    (*simulation).undo,
 	"mistake": (*simulation).mistake, "corrupt": (*simulation).corrupt, "migrate": (*simulation).migrate,
 }
 
