@@ -120,7 +120,7 @@ func (m *manifest) add(g Generation, log []piece, segmentBytes int64) (continues
 	b := m.newest()
 	if b != nil && b.SegmentBytes == segmentBytes && b.newest().First <= g.First {
 		shared := b.between(g.First, b.newest().End)
-		isSame := func(a, b piece) bool { return a.name() == b.name() }
+		isSame := func(a, b piece) bool { return a.Start == b.Start && a.End == b.End && a.CRC == b.CRC }
 		isPrefix := len(shared) <= len(log) && slices.EqualFunc(shared, log[:len(shared)], isSame)
 		wasEmpty := b.newest().End == 0 && g.First == 0
 		if isPrefix && (len(shared) > 0 || wasEmpty) {
@@ -173,7 +173,8 @@ func (m *manifest) files() map[string][]*piece {
 	files := map[string][]*piece{}
 	for _, b := range m.Branches {
 		for i := range b.Log {
-			files[b.Log[i].name()] = append(files[b.Log[i].name()], &b.Log[i])
+			name := b.Log[i].name()
+			files[name] = append(files[name], &b.Log[i])
 		}
 		for _, g := range b.Generations {
 			files[g.Snapshot] = nil

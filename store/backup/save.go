@@ -140,6 +140,9 @@ func (s *saver) add(g Generation, log []piece) {
 		}
 	}
 	m.Damaged = nil
+	if len(s.damaged) == 0 {
+		return
+	}
 	files := m.files()
 	for _, name := range slices.Sorted(maps.Keys(s.damaged)) {
 		if _, isNeeded := files[name]; isNeeded {
@@ -223,10 +226,10 @@ func (s *saver) listFiles() error {
 	for _, e := range entries {
 		present[e.Name] = e
 	}
+	s.listed = s.previous.files()
 	if err := s.verifyOld(present); err != nil {
 		return err
 	}
-	s.listed = s.previous.files()
 	s.pieces = map[int64][]piece{}
 	s.total = s.master.End - s.master.First
 	for _, e := range entries {
@@ -274,13 +277,12 @@ func (s *saver) commit() error {
 
 // prune deletes the pieces and snapshots that are not listed, including their temporary files.
 func (s *saver) prune(listed map[string][]*piece) error {
-	entries, err := s.FS.ReadDir(s.dir.path)
-	for _, e := range entries {
-		_, isListed := listed[e.Name]
-		isOurs := strings.HasPrefix(e.Name, piecePrefix) || strings.HasPrefix(e.Name, snapshotPrefix) ||
-			strings.HasPrefix(e.Name, partPrefix)
+	names, err := s.FS.ReadDirNames(s.dir.path)
+	for _, name := range names {
+		_, isListed := listed[name]
+		isOurs := strings.HasPrefix(name, piecePrefix) || strings.HasPrefix(name, snapshotPrefix) || strings.HasPrefix(name, partPrefix)
 		if isOurs && !isListed {
-			err = cmp.Or(err, s.FS.Remove(s.dir.file(e.Name)))
+			err = cmp.Or(err, s.FS.Remove(s.dir.file(name)))
 		}
 	}
 	return err

@@ -32,8 +32,7 @@ func (d directory) verifyFile(name string, pieces []*piece) error {
 // verifyOld finds damage while the broker may still have the data. It reads the files whose turn it
 // is, and those that are missing or were touched. It updates s.previous.
 func (s *saver) verifyOld(present map[string]sysio.Info) error {
-	m := s.previous
-	files := m.files()
+	m, files := s.previous, s.listed
 	var total int64
 	for name := range files {
 		total += present[name].Size
