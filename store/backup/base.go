@@ -52,7 +52,7 @@ func (t *transfer) chooseBase(first Generation) (g Generation, from *transfer, f
 	for _, replica := range replicas {
 		extent, _, err := replica.readLog(t.ctx, 0, 0)
 		offered := Generation{IsBase: true, Time: time.UnixMilli(extent.BaseTime).UTC(), History: t.master.History, First: first.First,
-			HasTier: first.HasTier, Snapshot: first.Snapshot + "-base", Settings: first.Settings}
+			HasTier: first.HasTier, Snapshot: first.Snapshot + "-base"}
 		// The replica's moved messages must reach up to the log of the backup.
 		isUsable := err == nil && extent.BaseTime != 0 && extent.First >= first.First
 		hasOffer = hasOffer || isUsable

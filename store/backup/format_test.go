@@ -105,3 +105,11 @@ func TestWeakerSettings(t *testing.T) {
 		testutil.Equal(t, key+" is a key", slices.ContainsFunc(config.Keys(), func(k config.Key) bool { return k.Name == key }), true)
 	}
 }
+
+// An elected master reports itself as a SYNC_MASTER, which its broker.conf does not say.
+func TestElectedRoleIsNoSavedSetting(t *testing.T) {
+	for mode, want := range map[string]string{"true": "", "false": "SYNC_MASTER"} {
+		saved := SettingsOf(map[string]string{"enableControllerMode": mode, "brokerRole": "SYNC_MASTER"})
+		testutil.Equal(t, "the role with enableControllerMode="+mode, saved["brokerRole"], want)
+	}
+}

@@ -208,11 +208,11 @@ func (r *restorer) check(state *snapshot.Manifest, marked bool) error {
 		return damaged(r.dir.file(manifestName), "the log is not the one that the snapshot needs")
 	}
 	// The settings come from the first run that has the whole restored log.
-	run := r.branch.Generations[slices.IndexFunc(r.branch.Generations, func(g Generation) bool { return g.End >= r.end })]
+	run := r.branch.Generations[slices.IndexFunc(r.branch.Generations, func(g Generation) bool { return !g.IsBase && g.End >= r.end })]
 	if r.Until.IsZero() {
 		run = r.branch.newest()
 	}
-	saved, err := r.withoutCatalog(run.Settings)
+	saved, err := r.withoutCatalog(run)
 	if err != nil {
 		return err
 	}

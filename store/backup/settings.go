@@ -3,6 +3,7 @@ package backup
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -35,6 +36,9 @@ func SettingsOf(all map[string]string) map[string]string {
 			kept[key] = value
 		}
 	}
+	if all["enableControllerMode"] == "true" {
+		delete(kept, "brokerRole") // the broker reports the role that it was elected for, and not a setting
+	}
 	return kept
 }
 
@@ -62,23 +66,26 @@ func weakened(saved map[string]string, c *config.Config) (list []string) {
 	return slices.Compact(list)
 }
 
-// withoutCatalog returns the saved settings that depend on broker.conf. In a cluster with
+// withoutCatalog returns the settings of g that depend on broker.conf. In a cluster with
 // controllers, the settings of the catalog come back with the snapshot, and override that file.
-func (r *restorer) withoutCatalog(saved map[string]string) (map[string]string, error) {
+func (r *restorer) withoutCatalog(g Generation) (map[string]string, error) {
 	if !r.Config.EnableControllerMode {
-		return saved, nil
+		return g.Settings, nil
 	}
 	var position struct {
 		Settings map[string]json.RawMessage `json:"settings"`
 	}
-	err := r.dir.read(r.base.Snapshot, func(stream io.Reader) error {
+	err := r.dir.read(g.Snapshot, func(stream io.Reader) error {
 		text, err := snapshot.ReadFile(bufio.NewReader(stream), snapshot.ForBackup, "config/catalog.json")
 		if err != nil || text == nil {
 			return err
 		}
 		return json.Unmarshal(text, &position)
 	})
-	saved = maps.Clone(saved)
+	if errors.Is(err, errDamaged) || errors.Is(err, snapshot.ErrCorrupt) {
+		err = nil // the restore has another snapshot, and compares all settings
+	}
+	saved := maps.Clone(g.Settings)
 	maps.DeleteFunc(saved, func(key, _ string) bool { return position.Settings[key] != nil })
 	return saved, err
 }
