@@ -185,9 +185,7 @@ func (p *page) withoutBrokerB() {
 	}
 }
 
-// TestPageGrowPlain follows this page with two names and without access control.
-func TestPageBackupCluster(t *testing.T) {
-	t.Parallel()
+func startClusterWithOrders(t *testing.T) *hosts {
 	h := newHosts(t, "admin", "mq0", "mq1", "mq2")
 	mountFileServer(h, "/mnt/backup")
 	h.sh("admin", `rm -r /etc/peregrine
@@ -201,6 +199,44 @@ done
 peregrine health --min-in-sync 3 --wait 2m
 echo a-long-password-of-shop | peregrine user create shop`)
 	fillOrders(h, "admin")
+	return h
+}
+
+// undoMistake makes a mistake before the page's first backup, and then follows the page with
+// --until.
+func undoMistake(h *hosts, p *page, host, mistake string) {
+	moment := strings.TrimSpace(h.sh(host, "sleep 3; date +%FT%T; sleep 1"))
+	h.sh(host, mistake)
+	p.substitute("peregrine restore ", "peregrine restore --until "+moment+" ")
+	p.finish()
+	requireOrdersAsFilled(h, host)
+}
+
+func TestPageBackupAfterAMistake(t *testing.T) {
+	t.Parallel()
+	h := newHosts(t, "mq0")
+	mountFileServer(h, "/mnt/backup")
+	startBrokerA(h)
+	fillOrders(h, "mq0")
+	undoMistake(h, h.page("operate/backup.md"), "mq0", "peregrine consume orders --group billing; peregrine topic delete orders --yes")
+}
+
+// The base snapshots are older than the setting, which must come back from the log.
+func TestPageBackupClusterAfterAMistake(t *testing.T) {
+	t.Parallel()
+	h := startClusterWithOrders(t)
+	h.sh("admin", "peregrine config set fileReservedTime=720 --yes")
+	p := h.page("operate/backup-cluster.md")
+	p.withoutBrokerB()
+	undoMistake(h, p, "admin", "peregrine topic delete orders --yes; peregrine user delete shop --yes")
+	h.sh("admin", "peregrine user get shop; peregrine produce orders new")
+	h.prints("admin", "peregrine config get fileReservedTime", "720")
+}
+
+// TestPageGrowPlain follows this page with two names and without access control.
+func TestPageBackupCluster(t *testing.T) {
+	t.Parallel()
+	h := startClusterWithOrders(t)
 	p := h.page("operate/backup-cluster.md")
 	p.withoutBrokerB()
 	p.runTo("peregrine backup")
