@@ -5,7 +5,9 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
+	"path/filepath"
 	"runtime"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -98,6 +100,11 @@ func MeasureAllocations(t *testing.T, b *Broker, requests, inflight int, frame f
 		}
 		done.Wait()
 	}
+	// A broker writes that file once after its start, which is no cost of a request.
+	testutil.Eventually(t, "the first base snapshot", func() bool {
+		names, _ := b.Disk.ReadDirNames(filepath.Join(b.Config.StorePathRootDir, "peregrine.bases"))
+		return len(names) > 0 && strings.HasPrefix(names[0], "0")
+	})
 	all(requests / conns / 10) // warm up pools, rings and arenas
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
