@@ -116,6 +116,9 @@ func (t *transfer) copySnapshot(g *Generation) error {
 	if err != nil {
 		return err
 	}
+	if m.History != g.History {
+		return t.failure("does not have the state of its master yet")
+	}
 	g.Parts = parts.names
 	g.End = int64(m.End)
 	return nil

@@ -69,13 +69,15 @@ func (s *baseWriter) run(ctx context.Context) {
 			s.load(history)
 		}
 		bytesMax := s.prune()
+		s.publish() // add can wait for absent slaves
 		if bytesMax > 0 && s.Store.Wrote() >= s.nextAt && s.isInNewFile(s.Store.Wrote()) && s.CheckBackup() == nil {
 			s.report(ctx, s.add(ctx, bytesMax))
 			pause = basePause
 		}
-		s.bases.Store(new(slices.Clone(s.list)))
 	}
 }
+
+func (s *baseWriter) publish() { s.bases.Store(new(slices.Clone(s.list))) }
 
 // sumBefore returns a checksum of a history and of the last bytes of the log before end. It ties a
 // base snapshot to the log that it was taken from. A failover or a power cut can give those offsets
@@ -197,6 +199,7 @@ func (s *baseWriter) add(ctx context.Context, bytesMax int64) error {
 		return err
 	}
 	s.list = append(s.list, b)
+	s.publish()
 	return cmp.Or(files.FS.SyncDir(s.basePath("")), files.FS.SyncDir(files.Root))
 }
 
