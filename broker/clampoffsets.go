@@ -43,6 +43,9 @@ func (b *Broker) clampOffsets(master bool) {
 		if b.topics.Find(p.Topic) == nil {
 			continue // the topic gets no messages, and new offsets if it is created again
 		}
+		if p.Group == offsets.RestoreGroup {
+			continue // its values are no offsets
+		}
 		if !master && message.IsLightName(p.Topic) {
 			// On a slave, the end of a light queue is not known until the log is confirmed.
 			continue

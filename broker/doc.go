@@ -8,6 +8,7 @@
 //	role.go       what a master and a slave do; replication.go follows the controller
 //	lease.go      for how long an elected master may serve
 //	snapshot.go   how a new replica gets the state beside the log
+//	savedtopic.go reading one topic in a store from a backup, without starting the broker
 //
 // ARCHITECTURE.md has the tree and the shared mechanisms, and follows a send, a pull and a pop.
 //

@@ -92,7 +92,8 @@ func TestGenerationsAreListedVerifiedAndRestored(t *testing.T) {
 
 	store := filepath.Join(t.TempDir(), "store")
 	restore := "restore --from " + dir + " --store " + store + testSizes
-	expectCommand(t, restore+" --topic x", exit.Usage, "peregrine restore --help")
+	expectCommand(t, restore+" --topic x", exit.Usage, "peregrine topic restore TOPIC")
+	expectCommand(t, restore+" --topics x", exit.Usage, "peregrine restore --help")
 	expectCommand(t, restore+" --until 2020-01-01", exit.Store, "does not cover 2020-01-01 00:00:00; it covers 20")
 	expectCommand(t, restore+" --until "+moment, exit.Store, "fileReservedTime=720 instead of 72")
 	expectCommand(t, restore+" --accept-weaker-settings --until "+moment, exit.OK, "restored")

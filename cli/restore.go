@@ -31,6 +31,7 @@ func restoreCommand() *cobra.Command {
 		Short: "Rebuild a store directory from a backup or from tiered storage",
 		Long: "Rebuild the store of a broker in an empty directory. Pass the broker's own flags and settings, including its\n" +
 			"brokerName, and then start it as usual. In a cluster, restore every node. See docs/operate/backup.md.\n\n" +
+			"To bring one deleted topic back while the brokers run, use \"peregrine topic restore\" instead.\n\n" +
 			"Without --from, the store comes from the tiered storage that peregrine.tier names. If the lost broker still runs, it\n" +
 			"then stops uploading. An interrupted restore from the tier continues when it is repeated.",
 		DisableFlagParsing: true, // as for serve
@@ -46,6 +47,9 @@ func restore(cmd *cobra.Command, args []string) error {
 	cfg, flags, err := cmdline.LoadRestore(args, config.Getenv, os.ReadFile)
 	if errors.Is(err, cmdline.ErrHelp) {
 		return cmd.Help()
+	}
+	if err != nil && strings.Contains(err.Error(), "unknown flag: --topic;") {
+		err = errors.New(`restore rebuilds a whole store; for one topic, run "peregrine topic restore TOPIC --from DIRECTORY"`)
 	}
 	var until int64
 	if err == nil {

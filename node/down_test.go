@@ -60,7 +60,7 @@ var commandArguments = map[string]string{
 	"produce": "T m", "consume": "T", "request": "T m --timeout 1s", "reply": "Absent", "top": "-c 1 -i 100ms",
 	"apply": "-f DIR/definitions -y", "health": "--max-disk 100", "backup": "DIR/backup",
 	"topic create": "New", "topic update": "T -q 5", "topic describe": "T", "topic delete": "T -y", "topic export": "T",
-	"topic import": "T DIR/export",
+	"topic import": "T DIR/export", "topic restore": "T --from DIR/backup -y",
 	"group create": "new", "group update": "g --retries 3", "group delete": "g -y", "group describe": "g", "group lag": "g",
 	"group members": "g", "group unsubscribe": "g T --yes",
 	"group seek": "g --to beginning -y", "group stack": "g c", "group why": "g", "group unblock": "g -y",
@@ -121,7 +121,7 @@ func TestEveryCommandNamesABrokerThatIsDown(t *testing.T) {
 		"group delete": false, "topic create": false, "topic update": false, "topic delete": false, "config set": false,
 		"quota set": false, "apply": false, "cluster export": false, "topic export": false, "message key": false, "backup": false,
 		"produce": true, "consume": true, "cluster status": true, "mqadmin resetOffsetByTime": true, "mqadmin deleteTopic": true,
-		"group unsubscribe": false,
+		"group unsubscribe": false, "topic restore": false,
 	}
 	for _, path := range commandPaths(allCommands()) {
 		a.fillTopicAndGroup()

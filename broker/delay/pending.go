@@ -1,6 +1,7 @@
 package delay
 
 import (
+	"errors"
 	"time"
 
 	"peregrine/internal/message"
@@ -52,6 +53,23 @@ func (s *Service) List(count int, key string, match func(topic []byte) bool, dea
 	})
 	list.More = list.More || isPartial
 	return list
+}
+
+// EachPending visits the messages that will be delivered to a topic. It is for a store from a
+// backup, in which the service has not started, and so first reads the rest of the log.
+func (s *Service) EachPending(topic string, visit func(*message.View) error) error {
+	err := s.follower.CatchUp()
+	never := time.Now().AddDate(1, 0, 0)
+	isPartial := s.eachWaiting(never, func(target []byte, v *message.View) bool {
+		if err == nil && string(target) == topic {
+			err = visit(v)
+		}
+		return err == nil
+	})
+	if err == nil && isPartial {
+		return errors.New("the queues of the delayed messages cannot be read")
+	}
+	return err
 }
 
 // eachWaiting visits the messages that will be delivered, each with its real topic. If visit

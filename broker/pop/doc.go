@@ -75,6 +75,7 @@
 //	unread.go                            retries of a group that no longer pops
 //	retain.go, copies.go                 what retention must keep, and moving that out of its way
 //	kinds.go                             light queues, batch records, compaction and the tier
+//	saved.go                             reading a store from a backup
 //	lite.go                              the seam for lite topics
 //	takeover.go, modes.go                Apache RocketMQ's state; the choice between pull and POP
 //

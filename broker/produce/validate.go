@@ -50,6 +50,11 @@ func (s *Service) checkSendTopic(h *wire.SendMessageHeader, topic *topics.Topic)
 	if topic.SendForbidden() {
 		return topics.SendForbiddenError(topic.Name())
 	}
+	// Apache RocketMQ leaves a topic's permission to the routes. But a producer keeps the route of
+	// a deleted topic, and its messages would take the queue offsets that a restore needs.
+	if topic.IsClosed() {
+		return wire.NewError(wire.ResponseNoPermission, "topic "+topic.Name()+" has the permission none, perhaps while it is restored")
+	}
 	// A read-only broker still takes other sends from producers whose route is out of date. Only an
 	// ordered topic is rejected, as in AbstractSendMessageProcessor.msgCheck.
 	if set := s.settings.Load(); int32(set.BrokerPermission)&topics.PermWrite == 0 && topic.Config().Order {

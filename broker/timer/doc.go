@@ -62,7 +62,7 @@
 //	copy.go, deliver.go             from the timer queue to the entries, and from those to the topics
 //	entry.go, pending.go            the entries, their order, and how one cancels another
 //	second.go                       recalls that have only the second of their timer
-//	list.go                         the pending timers, for administrators
+//	list.go, saved.go               the pending timers, for administrators and from a backup
 //	run.go, merge.go                their files
 //	state.go, replay.go             checkpoints, and the deliveries since
 //	apache.go, stats.go             following, replacing and going back to Apache RocketMQ; statistics

@@ -70,8 +70,7 @@ func (s *Service) search(ctx context.Context, query wire.PendingList, count int,
 	}
 }
 
-// list consumes l to find the next count pending timers. It must skip the same cancelled entries as
-// Service.take, or it would show timers that are never delivered.
+// list consumes l to find the next count pending timers.
 func (s *Service) list(l *listing, list wire.PendingList, count int, match func(topic []byte) bool) (wire.PendingList, error) {
 	var k key
 	var record []byte
@@ -92,16 +91,7 @@ func (s *Service) list(l *listing, list wire.PendingList, count int, match func(
 			read += len(record)
 		}
 		l.removeHead(r)
-		if k.kind() == kindSecond {
-			l.activate(k)
-			continue
-		}
-		if l.recalls.cancels(k) || l.last.cancels(k) {
-			continue
-		}
-		l.last = append(l.last[:0], k...)
-		isPending := isCandidate && !k.isIn(&l.apache) && !k.isIn(&l.master)
-		if !isPending || !match(k.topic()) || s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy()) {
+		if !s.isPending(l, k) || !isCandidate || !match(k.topic()) {
 			continue
 		}
 		var v message.View
@@ -119,6 +109,21 @@ func (s *Service) list(l *listing, list wire.PendingList, count int, match func(
 	}
 	list.More = true
 	return list, nil
+}
+
+// isPending notes that the entry k has left l, and reports whether k is a pending timer. It must
+// skip the same cancelled entries as Service.take, or a list would show timers that are never
+// delivered.
+func (s *Service) isPending(l *listing, k key) bool {
+	if k.kind() == kindSecond {
+		l.activate(k)
+		return false
+	}
+	if l.recalls.cancels(k) || l.last.cancels(k) {
+		return false
+	}
+	l.last = append(l.last[:0], k...)
+	return k.kind() == kindTimer && !k.isIn(&l.apache) && !k.isIn(&l.master) && !s.opts.Store.TopicDeletedAfter(string(k.topic()), k.phy())
 }
 
 // wants reports whether a timer has the key of list. record is valid only if list has a key,

@@ -36,8 +36,8 @@ func (a *app) topicCommand() *cobra.Command {
 	update.Long = update.Short + ".\n\n" + topicAttributesHelp
 	updated.addFlags(update.Flags())
 	update.MarkFlagsOneRequired("queues", "write-queues", "perm", "type", "attribute")
-	return parent("topic", "List, inspect, create, delete, export and import topics", list, create, a.destructive(update),
-		a.exportCommand(), a.importCommand(),
+	return parent("topic", "List, inspect, create, delete, restore, export and import topics", list, create, a.destructive(update),
+		a.exportCommand(), a.importCommand(), a.restoreTopicCommand(),
 		a.command("describe TOPIC", "Show the settings, queues and consumer groups of a topic", a.describeTopic),
 		a.destructive(a.command("delete TOPIC", "Delete a topic with its messages", a.deleteTopic)))
 }

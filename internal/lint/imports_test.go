@@ -128,7 +128,7 @@ var trees = map[string]tree{
 		"store store/format store/kv store/kv/pebbledb store/tiered store/tiered/objstore wire wire/client"},
 	"cli": {
 		imports: foundation +
-			"admin admin/changetable bench broker/* broker/*/* dispatch netio node perf " +
+			"admin admin/changetable bench broker broker/* broker/*/* dispatch netio node perf " +
 			"internal/exit internal/output internal/plural store store/backup store/compaction store/inspect store/repair " +
 			"store/moved store/tiered " +
 			"wire wire/client store/kv store/kv/pebbledb store/kvqueue store/light store/tiered/objstore",
@@ -146,7 +146,7 @@ const testOnly = "internal/testutil internal/testutil/browser internal/sysio/fau
 // importers further restricts who may import a package.
 var importers = map[string]string{
 	"netio":             "netio/h2 broker/front/* broker/front/remoting/* node cli/doctor",
-	"store/kv/pebbledb": "node cli/doctor cli/dump", // Pebble slows every link
+	"store/kv/pebbledb": "node cli/commands cli/doctor cli/dump", // Pebble slows every link
 	"store/inspect":     "store/repair cli/dump",
 }
 

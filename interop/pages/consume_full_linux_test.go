@@ -134,3 +134,19 @@ func TestPageMissedMessages(t *testing.T) {
 	p.finish()
 	h.prints("mq0", "peregrine group lag billing", "total lag: 0\n")
 }
+
+func TestPageDeletedTopic(t *testing.T) {
+	t.Parallel()
+	h := newOrdersHost(t, "brokerName=broker-a")
+	mountFileServer(h, "/mnt/backup")
+	h.sh("mq0", "peregrine produce orders paid; peregrine backup /mnt/backup/peregrine; peregrine consume orders --group billing")
+	h.sh("mq0", "peregrine produce orders unpaid; peregrine produce orders reminder --delay 1h; sleep 2")
+	h.sh("mq0", "peregrine topic delete orders --yes; peregrine produce orders afterwards")
+
+	p := h.page("runbooks/deleted-topic.md")
+	p.runTo("topic export")
+	h.fails("mq0", interop.FindBlock(t, "runbooks/deleted-topic.md", "--dry-run").Text, "already has messages")
+	p.finish()
+	h.prints("mq0", "peregrine consume orders --group billing --template '{{.offset}} {{.body}}'", "1 unpaid\n2 afterwards\n")
+	h.prints("mq0", "peregrine message timers orders --template '{{.topic}}'", "orders\n")
+}

@@ -127,6 +127,17 @@ func Deleted(name string, tombstone message.PhyOffset) statelog.Entry {
 	return statelog.Entry{Table: statelog.Topics, Key: name, Value: strconv.AppendInt([]byte(deletedPrefix), int64(tombstone), 10)}
 }
 
+// BeginsDeletion reports whether a record of the log is the first record of a topic's deletion.
+func BeginsDeletion(v *message.View, topic string) bool {
+	if string(v.Topic) != message.StateLogTopic {
+		return false
+	}
+	entries, _ := statelog.Decode(v.Body) // the replay reports an invalid record
+	return slices.ContainsFunc(entries, func(e statelog.Entry) bool {
+		return e.Table == statelog.Topics && e.Key == topic && string(e.Value) == deletingValue
+	})
+}
+
 // DeletionsIn returns the tombstones of the deletions that the body of a state record finishes.
 func DeletionsIn(body []byte) map[string]message.PhyOffset {
 	tombstones := map[string]message.PhyOffset{}

@@ -94,6 +94,11 @@ func (t *Topic) NameBytes() []byte { return t.nameBytes }
 // hot: 0 allocs.
 func (t *Topic) Config() *wire.TopicConfig { return &t.state.Load().config }
 
+// IsClosed reports whether the topic may neither be read nor written, as during its restore.
+//
+// hot: 0 allocs.
+func (t *Topic) IsClosed() bool { return t.Config().Perm&(PermRead|PermWrite) == 0 }
+
 // SendForbidden reports whether only the broker may write to this topic.
 //
 // hot: 0 allocs.

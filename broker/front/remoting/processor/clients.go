@@ -296,7 +296,9 @@ func (s *service) subscriptionByConsumer(_ *Request, h wire.TopicGroupRequestHea
 // the topic or have offsets for it.
 func (s *service) topicConsumeByWho(r *Request, h wire.TopicRequestHeader) wire.Reply {
 	all := slices.Concat(s.Clients.GroupsOf(h.Topic), s.Offsets.GroupsOf(h.Topic))
-	all = slices.DeleteFunc(all, func(group string) bool { return group == offsets.MarksGroup || r.hides(group, "") })
+	all = slices.DeleteFunc(all, func(group string) bool {
+		return group == offsets.MarksGroup || group == offsets.RestoreGroup || r.hides(group, "")
+	})
 	slices.Sort(all)
 	return success(nil, wire.EncodeBody(struct {
 		GroupList []string `json:"groupList"`

@@ -45,6 +45,7 @@ import (
 	"peregrine/internal/budget"
 	"peregrine/internal/buffer"
 	"peregrine/internal/config"
+	"peregrine/internal/loop"
 	"peregrine/internal/message"
 	"peregrine/internal/stagetime"
 	"peregrine/internal/stalls"
@@ -128,6 +129,7 @@ type Engine interface {
 // Producer is the part of produce.Service that processors use.
 type Producer interface {
 	Send(m *store.Message, wait bool) error
+	Append(batch []store.Message) (end message.PhyOffset, err error)
 	Await(end message.PhyOffset) error
 	AwaitAppended() *wire.Error
 	Delay(user account.ID) time.Duration
@@ -223,6 +225,7 @@ type service struct {
 	assignments     *account.Slots // the assignments that wait for a name server
 	assigning       sync.Mutex     // lets one such assignment at a time build its response
 	syncWaiters     *account.Slots // see respondAfter
+	restoring       loop.Mutex     // see restoreTopic
 	cold            coldThresholds
 }
 
@@ -320,6 +323,7 @@ func (s *service) functions() map[wire.RequestCode]Processor {
 		wire.RequestUnsubscribeGroup:                     typed(s.unsubscribeGroup),
 		wire.RequestSkipRetries:                          typed(s.skipRetries),
 		wire.RequestUnblockQueue:                         typed(s.unblockQueue),
+		wire.RequestRestoreTopic:                         typed(s.restoreTopic),
 		wire.RequestMarkDeadLetter:                       typed(s.markDeadLetter),
 		wire.RequestCloneGroupOffset:                     typed(s.cloneOffset),
 		wire.RequestQueryCorrectionOffset:                typed(s.correctionOffsets),
