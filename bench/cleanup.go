@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"peregrine/wire"
@@ -236,7 +237,9 @@ func (c *cleanup) deleteAll(brokers []*additions) {
 		// If the settings cannot be read, routes are deleted only from the name servers that the
 		// flags name.
 		settings, _ := brokerSettings(b.control)
-		servers = append(servers, nameServers(settings["namesrvAddr"])...)
+		for _, server := range nameServers(settings["namesrvAddr"]) {
+			servers = append(servers, b.target.seenFromHere(server))
+		}
 		advertised := net.JoinHostPort(settings["brokerIP1"], settings["listenPort"])
 		// Deleting one topic can delete its retry topics, whose routes would then be missed.
 		for _, topic := range slices.Backward(b.topics) {
@@ -256,10 +259,21 @@ func (c *cleanup) deleteAll(brokers []*additions) {
 	}
 	slices.Sort(servers)
 	for _, server := range slices.Compact(servers) {
-		if err := c.deleteRoutes(server, deletedFrom); err != nil {
+		// A name server has its routes only in memory, so it has none if it does not run.
+		if err := c.deleteRoutes(server, deletedFrom); err != nil && !errors.Is(err, syscall.ECONNREFUSED) {
 			c.problems.add("a route to topic %s may remain: %v", c.topic, err)
 		}
 	}
+}
+
+// seenFromHere returns an address from a broker's settings. Loopback there is the broker's machine.
+func (t endpoint) seenFromHere(addr string) string {
+	ap, err := resolve(addr)
+	if err != nil || !ap.Addr().IsLoopback() || t.ap.Addr().IsLoopback() {
+		return addr
+	}
+	host, _, _ := net.SplitHostPort(t.addr)
+	return net.JoinHostPort(host, strconv.Itoa(int(ap.Port())))
 }
 
 func (c *cleanup) deleteTopic(b *additions, topic string) (deleted bool) {
