@@ -79,7 +79,7 @@ Exit codes: 0 success; 1 errors, a missed target or a failed check; 2 invalid us
 			addWorkload(sweep, sweepCommand(m.name, &m))
 		}
 	}
-	cmd.AddCommand(runCommand(), sweep, compare, planCommand(), profileCommand(), neighboursCommand(), relayCommand())
+	cmd.AddCommand(runCommand(), sweep, compare, diffCommand(), planCommand(), profileCommand(), neighboursCommand(), relayCommand())
 	return cmd
 }
 

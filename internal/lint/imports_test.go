@@ -88,7 +88,7 @@ var trees = map[string]tree{
 		"internal/stalls internal/sysio internal/uplot perf wire"},
 	"bench": {imports: "broker/filter internal/exit internal/loop internal/message internal/stagetime internal/sysio internal/uplot " +
 		"internal/stalls internal/syncprobe internal/terminal wire wire/client",
-		layers: []string{"cpuprofile/profiletest", "baseline cpuprofile workload", "."}},
+		layers: []string{"cpuprofile/profiletest", "cpuprofile workload", "."}},
 	"store": {imports: foundation + "internal/plural", layers: []string{
 		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
