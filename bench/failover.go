@@ -10,7 +10,7 @@ import (
 )
 
 // After a failover, another node is the master of a broker name. With --namesrv the run follows it,
-// as the official clients do. Those ask for the route every 30 s, and the run asks as soon as it has
+// as the official clients do. Those ask for the route every 30 s. The run asks as soon as it has
 // lost a connection, so that the outage in its report is that of the cluster.
 
 // routePollGap is the pause between two requests for the route, while a master is lost.

@@ -6,16 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
-	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"peregrine/bench/cpuprofile"
 	"peregrine/internal/stagetime"
@@ -31,12 +28,16 @@ type capacity struct {
 	Limit *Limit `json:"limit,omitempty"`
 
 	// These are measured.
-	Cores           *float64            `json:"cores,omitempty"` // that the broker has used
-	Busy            map[Stage]float64   `json:"busy,omitempty"`  // see BrokerCPU.Busy
-	Response        *Latency            `json:"response"`
-	Delivery        *Latency            `json:"delivery,omitempty"`
-	NetworkIn       float64             `json:"networkIn"` // see Report
-	NetworkOut      float64             `json:"networkOut"`
+	Cores      *float64          `json:"cores,omitempty"` // that the broker has used
+	Busy       map[Stage]float64 `json:"busy,omitempty"`  // see BrokerCPU.Busy
+	Response   *Latency          `json:"response"`
+	Delivery   *Latency          `json:"delivery,omitempty"`
+	NetworkIn  float64           `json:"networkIn"` // see Report
+	NetworkOut float64           `json:"networkOut"`
+	// DiskOperations and DiskBandwidth are per second, as the device of the log has counted them.
+	DiskOperations  *float64            `json:"diskOperations,omitempty"`
+	DiskBandwidth   *float64            `json:"diskBandwidth,omitempty"`
+	Streams         []StreamReport      `json:"streams,omitempty"`         // of a workload file
 	LogBytes        float64             `json:"logBytes"`                  // CommitLog growth per message
 	ConnectionBytes *float64            `json:"connectionBytes,omitempty"` // anonymous memory of an idle connection; needs --pid
 	QueueMemory     *float64            `json:"queueMemory,omitempty"`     // anonymous memory of a queue with a message
@@ -46,7 +47,9 @@ type capacity struct {
 	Warnings   []string     `json:"warnings,omitempty"`
 	Failures   []string     `json:"failures,omitempty"`
 
-	load *Report
+	load     *Report         // of all streams together
+	workload *WorkloadReport // nil without a file
+	target   time.Duration   // --p99, or 0
 }
 
 // calculation holds what follows from the measured figures, the flags and the broker's settings.
@@ -55,9 +58,10 @@ type calculation struct {
 	Lag         time.Duration `json:"lagNs"`       // for which PageCacheBytes is enough
 	DiskBytes   float64       `json:"diskBytes"`   // the size of the disk; 0 if it is unknown
 
-	QueueBytes     float64 `json:"queueBytes"` // ConsumeQueue bytes per message
-	IndexBytes     float64 `json:"indexBytes"` // index bytes per message
-	DiskRate       float64 `json:"diskRate"`   // bytes/s that are written
+	QueueBytes     float64 `json:"queueBytes"`  // ConsumeQueue bytes per message
+	IndexBytes     float64 `json:"indexBytes"`  // index bytes per message
+	DiskRate       float64 `json:"diskRate"`    // bytes/s that are written
+	ReplicaRate    float64 `json:"replicaRate"` // bytes/s that each replica gets from the master
 	DiskPerDay     float64 `json:"diskPerDay"`
 	PageCacheBytes float64 `json:"pageCacheBytes"`
 	DiskRatio      float64 `json:"diskRatio"` // the usage for which NeedsDiskBytes plans
@@ -105,36 +109,92 @@ var planMode = mode{name: "plan", sends: true, consumes: true, change: func(o *O
 	o.GRPCTLS = true
 }}
 
+// flagsOfAStream are the flags of `bench plan` that a workload file replaces.
+const flagsOfAStream = "protocol topics tags queues size size-mix compression connections rate poisson max-inflight batch keys key " +
+	"properties groups filter pull-connections delayed delay-level"
+
 func planCommand() *cobra.Command {
 	given := calculation{Lag: 10 * time.Minute}
+	c := &capacity{}
 	var out outputs
 	cmd := &cobra.Command{
-		Use:   "plan",
-		Short: "Run a workload at its rate, and say which machine it needs",
-		Long: `Run a workload at its peak --rate, and report the cores, the disk, the memory and the network that it needs.
-By default the workload is an ordinary application: single sends of 1 KiB with a key at random times, and one consumer group.
+		Use:   "plan [WORKLOAD]",
+		Short: "Run a workload, and say whether it fits the broker and which machine it needs",
+		Long: `Run a workload file, or one stream at its peak --rate, and report the cores, disk, memory and network that it needs.
+The exit code is 1 if the workload does not fit the broker's machine, or misses --p99.
+Without a file, the workload is an ordinary application: single sends of 1 KiB with a key at random times, and one consumer group.
 
 This command sends real load to the broker, and the messages stay in its log. With --pid, it also opens
 many connections and creates a temporary topic with many queues. Avoid running it against a broker in production.`,
 	}
 	fs := cmd.Flags()
 	options := planMode.bindFlags(fs, []string{"namesrv", "check-dispatch", "hdr", "inflight", "backlog"})
+	fs.DurationVar(&c.target, "p99", 0, "the p99 latency that each stream must keep in each phase, up to the consumer; 0 sets no target")
 	fs.Float64Var(&given.DiskBytes, "disk", 0, "size of the disk in bytes; 0 asks the broker for the size of its own disk")
-	fs.Float64Var(&given.AverageRate, "plan-rate", 0, "messages per second on average over a day, for the disk space; 0 uses --rate")
+	fs.Float64Var(&given.AverageRate, "plan-rate", 0, "messages per second on average over a day, for the disk space; 0 uses the rate")
 	fs.DurationVar(&given.Lag, "lag", given.Lag, "how far consumers may fall behind, and still read from the page cache")
-	fs.Lookup("rate").Usage = "messages per second at the peak; required"
+	fs.Lookup("rate").Usage = "messages per second at the peak; required without a workload file"
 	fs.Lookup("groups").Usage += "; 0 plans for producers alone"
 	fs.Lookup("pid").Usage = "process id of a local broker, ideally just started, to measure its memory, and the CPU of Apache RocketMQ"
-	return withWorkload(cmd, options, &out, func(ctx context.Context, o Options, stdout, stderr io.Writer) error {
-		if err := given.check(o.Rate); err != nil {
+	out.flags(fs)
+	return withArguments(cmd, func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+		o, err := options()
+		if err != nil {
+			return err
+		}
+		name, streams, err := plannedStreams(args, o, fs)
+		if err != nil {
+			return err
+		}
+		_, c.Rate = peakOf(streams)
+		if err := given.check(c.Rate); err != nil {
 			return usageErrorf("%v", err)
 		}
-		c := &capacity{Rate: o.Rate}
-		if err := c.measure(ctx, o, given, stderr); err != nil {
+		out.keepWithProfiles(o.ProfileDir)
+		defer cleanUpStreams(streams, stderr)()
+		if err := c.measure(ctx, name, streams, given, stderr); err != nil {
 			return err
 		}
 		return cmp.Or(out.write(stdout, stderr, c.write, c, c.page), failIf(len(c.Failures) > 0))
 	})
+}
+
+// plannedStreams returns the workload of the arguments. Its name is "" if it comes from the flags.
+func plannedStreams(args []string, o Options, fs *pflag.FlagSet) (name string, _ []Options, _ error) {
+	if len(args) == 0 {
+		return "", []Options{o}, nil
+	}
+	if len(args) > 1 {
+		return "", nil, usageErrorf("unexpected argument %q (see --help)", args[1])
+	}
+	for flag := range strings.FieldsSeq(flagsOfAStream) {
+		if fs.Changed(flag) {
+			return "", nil, usageErrorf("--%s: the workload file describes the streams; change the file instead", flag)
+		}
+	}
+	w, streams, err := loadWorkload(args[0], o, fs)
+	if err != nil {
+		return "", nil, err
+	}
+	return w.Name, streams, nil
+}
+
+// peakOf returns the phase with the highest rate, and that rate.
+func peakOf(streams []Options) (phase int, rate float64) {
+	for i := range max(len(streams[0].Shape), 1) {
+		sum := 0.0
+		for _, o := range streams {
+			load := 1.0
+			if o.Shape != nil {
+				load = (o.Shape[i].From + o.Shape[i].To) / 2
+			}
+			sum += o.Rate * load
+		}
+		if sum > rate {
+			phase, rate = i, sum
+		}
+	}
+	return phase, rate
 }
 
 func (k *calculation) check(rate float64) error {
@@ -142,51 +202,137 @@ func (k *calculation) check(rate float64) error {
 	case !(k.DiskBytes >= 0 && k.DiskBytes <= math.MaxInt64):
 		return fmt.Errorf("--disk %g: expected a number of bytes", k.DiskBytes)
 	case !(k.AverageRate >= 0 && k.AverageRate <= rate):
-		return fmt.Errorf("--plan-rate %g: expected an average of at most the peak, which --rate gives", k.AverageRate)
+		return fmt.Errorf("--plan-rate %g: expected an average of at most the peak, which is %g", k.AverageRate, rate)
 	case rate == 0:
-		return errors.New("--rate is required: the messages per second that the broker must take at the peak")
+		return errors.New("--rate is required, or a workload file with rates: the messages per second at the peak")
 	case k.Lag < 0:
 		return fmt.Errorf("--lag %v: must not be negative", k.Lag)
 	}
 	return nil
 }
 
-func (c *capacity) measure(ctx context.Context, o Options, given calculation, notes io.Writer) error {
-	if err := expectWorkload(o); err != nil {
+func (c *capacity) measure(ctx context.Context, name string, streams []Options, given calculation, notes io.Writer) error {
+	o := &streams[0]
+	if err := expectWorkload(*o); err != nil {
+		return err
+	}
+	if err := expectMaster(o); err != nil {
 		return err
 	}
 	if o.PID != 0 {
 		if err := expectProcess("pid", o.PID, o.Addr); err != nil {
 			return err
 		}
-		c.measureMemory(ctx, o, notes) // first, because the run leaves free memory that would be reused
+		c.measureMemory(ctx, *o, notes) // first, because the run leaves free memory that would be reused
 	}
-	before, err := describeBroker(&o)
+	before, err := describeBroker(o)
 	if err != nil {
 		return err
 	}
-	rep, err := Run(ctx, o, notes)
+	stopSampling := sampleBroker(o)
+	reports, err := c.run(ctx, name, streams, notes)
+	samples := stopSampling()
 	if ctx.Err() != nil {
 		return errInterrupted
 	}
 	if err != nil {
 		return err
 	}
-	after, err := describeBroker(&o)
+	after, err := describeBroker(o)
 	if err != nil {
 		return err
 	}
-	c.take(rep, &o)
-	c.LogBytes = (after.number(logEndKey, 0) - before.number(logEndKey, 0)) / float64(max(rep.stored, 1))
+	c.takePeak(streams, reports, samples)
+	c.LogBytes = (after.number(logEndKey, 0) - before.number(logEndKey, 0)) / float64(max(c.load.stored, 1))
 	if len(c.Failures) == 0 {
 		c.Calculated = &given
-		c.calculate(&o, after)
+		c.calculate(streams, after)
 	}
+	c.judge(reports)
 	return nil
 }
 
-// take copies the figures of the run, and decides whether the run has reached its rate.
-func (c *capacity) take(rep *Report, o *Options) {
+// expectMaster fails for a slave, which would pass the load on, and report its own idle machine.
+func expectMaster(o *Options) error {
+	broker, err := describeBroker(o)
+	if err == nil && broker["brokerActive"] == "false" {
+		err = fmt.Errorf(`%s is a slave; give --addr the master, which "peregrine cluster" shows. The plan is for its replicas too`, o.Addr)
+	}
+	return err
+}
+
+// run returns the report of each stream.
+func (c *capacity) run(ctx context.Context, name string, streams []Options, notes io.Writer) (reports []*Report, err error) {
+	if name == "" {
+		rep, err := Run(ctx, streams[0], notes)
+		if err != nil {
+			return nil, err
+		}
+		c.take(rep)
+		c.checkStream(rep, &streams[0], "")
+		return []*Report{rep}, nil
+	}
+	c.workload, err = runStreams(ctx, name, streams, notes)
+	if err != nil {
+		return nil, err
+	}
+	c.Streams = c.workload.Streams
+	c.take(&c.workload.whole)
+	for i, s := range c.Streams {
+		s.BrokerCPU = c.workload.BrokerCPU // for the limit
+		c.checkStream(s.Report, &streams[i], "stream "+s.Name+": ")
+		s.BrokerCPU = nil
+		reports = append(reports, s.Report)
+	}
+	return reports, nil
+}
+
+// takePeak measures the disk during the peak. With phases, it does the same for the cores.
+func (c *capacity) takePeak(streams []Options, reports []*Report, samples brokerSamples) {
+	o := &streams[0]
+	from, length := reports[0].began.Add(o.Warmup), o.Duration
+	if peak, _ := peakOf(streams); o.Shape != nil {
+		from = from.Add(time.Duration(reports[0].Phases[peak].Second) * time.Second)
+		length = o.Shape[peak].Duration
+		c.Reached = 0
+		for _, rep := range reports {
+			c.Reached += rep.Phases[peak].Rate
+		}
+		if ns := samples.rate(cpuKey, from, length); ns != nil {
+			c.Cores = new(*ns / 1e9)
+		}
+	}
+	c.DiskOperations = samples.rate("peregrineDiskOperations", from, length)
+	c.DiskBandwidth = samples.rate("peregrineDiskBytes", from, length)
+}
+
+// judge adds a failure for each reason for which the workload does not fit.
+func (c *capacity) judge(reports []*Report) {
+	for _, r := range cmp.Or(c.Calculated, &calculation{}).Resources {
+		if r.Share > 1 {
+			c.Failures = append(c.Failures, fmt.Sprintf("the workload does not fit: it needs %s of the %s", percent(r.Share), r.Name))
+		}
+	}
+	for _, rep := range reports {
+		worst, what := rep.MainLatency()
+		where := ""
+		for _, p := range rep.Phases {
+			if l := cmp.Or(p.Delivery, p.Response); l.P99Ns > worst.P99Ns {
+				worst, where = l, " in the phase "+p.Name
+			}
+		}
+		if c.workload != nil {
+			where = " of the stream " + rep.Conditions.Command + where
+		}
+		if c.target > 0 && worst.P99Ns > int64(c.target) {
+			c.Failures = append(c.Failures, fmt.Sprintf("the workload does not fit: the %s p99%s is %s, and --p99 is %v", what, where,
+				short(worst.P99Ns), c.target))
+		}
+	}
+}
+
+// take copies the figures of the run.
+func (c *capacity) take(rep *Report) {
 	c.load = rep
 	c.Conditions = rep.Conditions
 	c.Reached = rep.Rate
@@ -199,65 +345,31 @@ func (c *capacity) take(rep *Report, o *Options) {
 		c.Cores = &rep.BrokerCPU.Cores
 	}
 	c.Warnings = append(c.Warnings, rep.Warnings...)
-	// A late generator spoils only the latencies, and the run has a warning about that.
-	c.Failures = slices.DeleteFunc(slices.Clone(rep.Failures), func(s string) bool { return s == rep.lagFailure })
+	c.Delivery = cmp.Or(rep.Consume, &ConsumeResult{}).Delivery
+}
+
+// checkStream decides whether a stream has reached its rate. Its failures begin with prefix.
+func (c *capacity) checkStream(rep *Report, o *Options, prefix string) {
+	for _, failure := range rep.Failures {
+		// A late generator spoils only the latencies, and the run has a warning about that.
+		if failure != rep.lagFailure {
+			c.Failures = append(c.Failures, prefix+failure)
+		}
+	}
 	if rep.Consume != nil {
-		c.Delivery = rep.Consume.Delivery
 		due := rep.Rate * float64(o.Groups) * float64(o.selectionOf(0, 0).count(0, amounts)) / amounts
 		// With few messages, chance decides how many of them match the filter, but none is then
 		// late.
-		areLate := float64(c.Delivery.P99Ns) > (1-consumedShareMin)*float64(o.Duration)
-		if rep.received() < consumedShareMin*due && areLate {
+		areLate := float64(rep.Consume.Delivery.P99Ns) > (1-consumedShareMin)*float64(o.Duration)
+		if rep.received() < consumedShareMin*due && areLate && o.Delay == 0 { // the last timers are due after the run
 			rep.haveConsumersLagged = true
-			c.Failures = append(c.Failures, fmt.Sprintf("the consumers fall behind: %.0f of %.0f messages/s", rep.received(), due))
+			c.Failures = append(c.Failures, fmt.Sprintf("%sthe consumers fall behind: %.0f of %.0f messages/s", prefix,
+				rep.received(), due))
 		}
 	}
 	if rep.hasMissedRate || rep.haveConsumersLagged {
 		c.Limit = rep.limit()
 	}
-}
-
-// brokerState holds the settings and the runtime info of a broker.
-type brokerState map[string]string
-
-const logEndKey = "commitLogMaxOffset"
-
-// describeBroker uses a new connection, because brokers close a connection after two idle minutes.
-func describeBroker(o *Options) (brokerState, error) {
-	c, err := dialControl(o.Addr, o.Security)
-	if err != nil {
-		return nil, err
-	}
-	defer c.close()
-	_, info, err := runtimeInfo(c)
-	if err != nil {
-		return nil, err
-	}
-	if info[logEndKey] == "" {
-		return nil, fmt.Errorf("%s does not report the size of its log, %s", o.Addr, logEndKey)
-	}
-	settings, err := brokerSettings(c)
-	maps.Copy(info, settings)
-	return info, err
-}
-
-// number returns a positive numeric entry, or otherwise.
-func (b brokerState) number(key string, otherwise float64) float64 {
-	if v, err := strconv.ParseFloat(b[key], 64); err == nil && v > 0 {
-		return v
-	}
-	return otherwise
-}
-
-// disk returns what is used of the log's disk, and what the broker may still use. Both are 0 if the
-// broker does not report them.
-func (b brokerState) disk() (used, free float64) {
-	// The entry looks like "Total : 251.0 GiB, Free : 56.0 GiB."
-	totalText, freeText, _ := strings.Cut(strings.TrimPrefix(b["commitLogDirCapacity"], "Total : "), ", Free : ")
-	total, _ := humanize.ParseBytes(totalText)
-	unused, _ := humanize.ParseBytes(strings.TrimSuffix(freeText, "."))
-	// Only peregrine tells how much of the unused space is not reserved for root.
-	return float64(total) - float64(unused), b.number("peregrineUsableBytes", float64(unused))
 }
 
 // diskLimit is a setting of the broker, with the meaning of its value "auto".
@@ -290,22 +402,27 @@ func (k *calculation) forecastDisk(broker brokerState) {
 	k.DiskDays = max(room, 0) / k.DiskPerDay
 }
 
-func (c *capacity) calculate(o *Options, broker brokerState) {
+func (c *capacity) calculate(streams []Options, broker brokerState) {
 	k := c.Calculated
 	k.QueueBytes = queueUnitBytes
-	if broker["messageIndexEnable"] != "false" {
-		keys := 1.0 // UNIQ_KEY
+	var usualRate, keys float64
+	for _, o := range streams {
+		usualRate += o.Rate
+		keys += o.Rate // UNIQ_KEY
 		if o.Keys || o.Key != "" {
-			keys++
+			keys += o.Rate
 		}
 		if o.Tags != "" { // 5.5.0 indexes tags; 4.9 does not
-			keys++
+			keys += o.Rate
 		}
+	}
+	if broker["messageIndexEnable"] != "false" {
 		slotsPerItem := broker.number("maxHashSlotNum", 5_000_000) / broker.number("maxIndexNum", 20_000_000)
-		k.IndexBytes = keys * (indexItemBytes + indexSlotBytes*slotsPerItem)
+		k.IndexBytes = keys / usualRate * (indexItemBytes + indexSlotBytes*slotsPerItem)
 	}
 	perMessage := c.LogBytes + k.QueueBytes + k.IndexBytes
-	k.AverageRate = cmp.Or(k.AverageRate, c.Rate)
+	k.AverageRate = cmp.Or(k.AverageRate, usualRate)
+	k.ReplicaRate = c.LogBytes * c.Rate
 	k.DiskRate = perMessage * c.Rate
 	k.DiskPerDay = perMessage * k.AverageRate * secondsPerDay
 	k.PageCacheBytes = k.DiskRate * k.Lag.Seconds()
@@ -346,120 +463,6 @@ func (c *capacity) rankResources(broker brokerState) {
 	add("cores", *cmp.Or(c.Cores, new(0.0)), broker.number("peregrineCores", 0))
 	add("memory", k.NeedsMemoryBytes, broker.number("peregrineMemoryBytes", 0))
 	add("disk space", k.NeedsDiskBytes, k.DiskBytes)
-	add("disk throughput", k.DiskRate, cmp.Or(c.Conditions.Probe, &Probe{}).WriteRate)
+	add("disk throughput", *cmp.Or(c.DiskBandwidth, &k.DiskRate), cmp.Or(c.Conditions.Probe, &Probe{}).WriteRate)
 	slices.SortStableFunc(k.Resources, func(a, b resource) int { return cmp.Compare(b.Share, a.Share) })
-}
-
-// bytesText formats a size with three significant digits.
-func bytesText(n float64) string {
-	value, prefix := humanize.ComputeSI(n)
-	return digits3(value) + " " + prefix + "B"
-}
-
-func (c *capacity) measuredTable() table.Writer {
-	t := newTable(fmt.Sprintf("measured at %s messages/s", grouped(int64(c.Reached))), "", "")
-	row := func(name, value, note string) { t.AppendRow(table.Row{name, value, note}) }
-	if c.Cores == nil {
-		row("cores", "not measured", c.load.BrokerCPUMissing)
-	} else {
-		row("cores", fmt.Sprintf("%.2f", *c.Cores), shortCPU(c.load.cpuPerMessage())+" per message, with its deliveries")
-	}
-	for i, s := range c.load.stages() {
-		note := ""
-		if i == 0 {
-			note = "the busiest of the broker's event loops"
-		}
-		row(s.title, percent(s.share)+" busy", note)
-	}
-	latency := func(name string, l *Latency) {
-		if l != nil && l.Count > 0 {
-			row(name, fmt.Sprintf("p50 %s, p99 %s", short(l.P50Ns), short(l.P99Ns)), "from the intended send time")
-		}
-	}
-	latency("send latency", c.Response)
-	latency("delivery latency", c.Delivery)
-	row("network", fmt.Sprintf("%s/s in, %s/s out", bytesText(c.NetworkIn), bytesText(c.NetworkOut)), "without replicas and TCP/IP headers")
-	row("CommitLog", fmt.Sprintf("%.0f bytes per message", c.LogBytes), "all its growth, with the records of pops and acknowledgements")
-	memory := func(name string, each *float64) {
-		if each != nil {
-			row(name, fmt.Sprintf("%.1f KiB", *each/1024), "anonymous memory")
-		}
-	}
-	memory("memory per connection", c.ConnectionBytes)
-	memory("memory per queue", c.QueueMemory)
-	return t
-}
-
-func (k *calculation) table() table.Writer {
-	t := newTable("calculated", "", "")
-	row := func(name, value, note string) { t.AppendRow(table.Row{name, value, note}) }
-	row("queue and index", fmt.Sprintf("%.0f bytes per message", k.QueueBytes+k.IndexBytes), "from the keys and the broker's settings")
-	row("disk throughput", bytesText(k.DiskRate)+"/s", "up to twice that with SYNC_FLUSH, the default")
-	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9), "at "+grouped(int64(k.AverageRate))+" messages/s (--plan-rate)")
-	if k.DiskBytes > 0 {
-		row("disk fills in", digits3(k.DiskDays)+" days", bytesText(k.DiskFreeBytes)+" free (--disk); "+k.diskRule)
-	}
-	row("page cache", bytesText(k.PageCacheBytes), fmt.Sprintf("for consumers that are %v behind (--lag)", k.Lag))
-	return t
-}
-
-func (c *capacity) tables() []table.Writer {
-	if c.Calculated == nil {
-		return []table.Writer{c.measuredTable()}
-	}
-	return []table.Writer{c.measuredTable(), c.Calculated.table()}
-}
-
-// answers says which machine the workload needs, or why that is unknown.
-func (c *capacity) answers() (all statements) {
-	k := c.Calculated
-	if c.Limit != nil {
-		all.add("%s messages/s were not reached, and %s", grouped(int64(c.Rate)), c.Limit)
-	}
-	if k == nil {
-		all.add("nothing is calculated from a run that has failed")
-		return all
-	}
-	cores := ""
-	if k.NeedsCores > 0 {
-		cores = fmt.Sprintf("%.0f cores like these, to be at most half busy; ", k.NeedsCores)
-	}
-	all.add("calculated machine: %s%s of memory; a disk of %s, for the %s days of fileReservedTime",
-		cores, bytesText(k.NeedsMemoryBytes), bytesText(k.NeedsDiskBytes), digits3(k.ReservedDays))
-	if k.AreCoresMinimum {
-		all.add("those cores are only a minimum, because this broker was more than half busy; repeat the plan on such a machine")
-	}
-	var shares []string
-	for _, r := range k.Resources {
-		shares = append(shares, r.Name+": "+percent(r.Share))
-	}
-	if len(shares) > 0 {
-		all.add("runs out first on this broker: %s; the workload takes: %s", k.Resources[0].Name, strings.Join(shares, ", "))
-	}
-	return all
-}
-
-func (c *capacity) write(w io.Writer, markdown bool) {
-	c.load.writeConditions(w)
-	for _, t := range c.tables() {
-		fmt.Fprintf(w, "\n%s\n", render(t, markdown))
-	}
-	c.load.writeProfile(w, markdown)
-	fmt.Fprintln(w)
-	c.answers().write(w)
-	problems("", c.Warnings, c.Failures).write(w)
-}
-
-func (c *capacity) page() *page {
-	p := newPage(c.load)
-	p.Headline = headline([]*Report{c.load})
-	p.Results = c.answers()
-	p.Warnings = c.Warnings
-	p.Failures = c.Failures
-	for _, t := range c.tables() {
-		p.add(t)
-	}
-	p.setFlame(c.load)
-	p.Lines = []pageLine{lineOf("plan", c.load)}
-	return p
 }

@@ -65,7 +65,7 @@ func TestPlanFailsIfOnlyTheConsumersFallBehind(t *testing.T) {
 	rep := &Report{Rate: 1000, Consume: &ConsumeResult{Rate: 900, Delivery: &Latency{P99Ns: 1e9}},
 		BrokerCPU: &BrokerCPU{Busy: map[Stage]float64{loop0: 0.3}}}
 	var c capacity
-	c.take(rep, &o)
+	c.checkStream(rep, &o, "")
 	testutil.Contains(t, "the plan", fmt.Sprint(c.Failures, c.Limit), "fall behind: 900 of 1000", "raise --pull-connections")
 }
 

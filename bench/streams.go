@@ -79,9 +79,10 @@ func optionsOfStream(o Options, s *workload.Stream) Options {
 	o.Delay = s.Delay
 	o.Drain += s.Delay
 
+	o.Groups = s.Groups
+	o.consumes = consumeNothing
 	if s.Groups > 0 {
 		o.consumes = consumeArriving
-		o.Groups = s.Groups
 		o.PullConnections = s.Consumers
 		o.Filter = s.Filter
 		o.Processing = s.Processing
@@ -150,22 +151,27 @@ func bindWorkloadFlags(fs *pflag.FlagSet) func(file string) (*workload.Workload,
 		if err != nil {
 			return nil, nil, err
 		}
-		w, err := workload.Load(file)
-		if err != nil {
-			return nil, nil, usageErrorf("%v", err)
-		}
-		if fs.Changed("duration") && w.Streams[0].Shape != nil {
-			return nil, nil, usageErrorf("--duration: %s has phases, and lasts as long as those; change the file instead", file)
-		}
-		if fs.Changed("duration") {
-			w.Duration = o.Duration
-		}
-		if fs.Changed("warmup") {
-			w.Warmup = o.Warmup
-		}
-		streams, err := streamOptions(w, o)
-		return w, streams, err
+		return loadWorkload(file, o, fs)
 	}
+}
+
+// loadWorkload reads a file. fs has the flags from which o comes.
+func loadWorkload(file string, o Options, fs *pflag.FlagSet) (*workload.Workload, []Options, error) {
+	w, err := workload.Load(file)
+	if err != nil {
+		return nil, nil, usageErrorf("%v", err)
+	}
+	if fs.Changed("duration") && w.Streams[0].Shape != nil {
+		return nil, nil, usageErrorf("--duration: %s has phases, and lasts as long as those; change the file instead", file)
+	}
+	if fs.Changed("duration") {
+		w.Duration = o.Duration
+	}
+	if fs.Changed("warmup") {
+		w.Warmup = o.Warmup
+	}
+	streams, err := streamOptions(w, o)
+	return w, streams, err
 }
 
 // cleanUpStreams is cleanUpLater for the streams of a workload.

@@ -44,7 +44,8 @@ func workloadReportOf(name string, streams []Options, reports []*Report) *Worklo
 	w := &WorkloadReport{Conditions: first.Conditions, Profile: first.Profile, BrokerCPUMissing: first.BrokerCPUMissing,
 		Warnings: warnings(reports)}
 	w.Conditions.Command = name
-	var rate, generatorCores float64
+	w.whole = Report{Conditions: w.Conditions, Seconds: first.Seconds, BrokerCPUMissing: w.BrokerCPUMissing, Profile: w.Profile,
+		Warnings: w.Warnings}
 	for i, rep := range reports {
 		s := StreamReport{Name: streams[i].Mode, Kind: streams[i].Kind, Report: rep}
 		if rep.hasMissedRate {
@@ -53,8 +54,7 @@ func workloadReportOf(name string, streams []Options, reports []*Report) *Worklo
 		for _, failure := range s.failures() {
 			w.Failures = append(w.Failures, "stream "+s.Name+": "+failure)
 		}
-		rate += rep.Rate
-		generatorCores = max(generatorCores, rep.GeneratorCores)
+		w.whole.add(rep)
 		if cpu := rep.BrokerCPU; cpu != nil && (w.BrokerCPU == nil || cpu.Cores > w.BrokerCPU.Cores) {
 			w.BrokerCPU = cpu // the streams can be on different brokers
 		}
@@ -63,11 +63,22 @@ func workloadReportOf(name string, streams []Options, reports []*Report) *Worklo
 		w.Streams = append(w.Streams, s)
 	}
 	if w.BrokerCPU != nil {
-		w.BrokerCPU.PerMessageNs = 1e9 * w.BrokerCPU.Cores / max(rate, 1)
+		w.BrokerCPU.PerMessageNs = 1e9 * w.BrokerCPU.Cores / max(w.whole.Rate, 1)
 	}
-	w.whole = Report{Conditions: w.Conditions, Seconds: first.Seconds, Rate: rate, Consume: first.Consume, BrokerCPU: w.BrokerCPU,
-		BrokerCPUMissing: w.BrokerCPUMissing, Profile: w.Profile, GeneratorCores: generatorCores}
+	w.whole.BrokerCPU = w.BrokerCPU
 	return w
+}
+
+// add counts a stream for the report of all streams.
+func (rep *Report) add(stream *Report) {
+	rep.Rate += stream.Rate
+	rep.NetworkIn += stream.NetworkIn
+	rep.NetworkOut += stream.NetworkOut
+	rep.stored += stream.stored
+	rep.GeneratorCores = max(rep.GeneratorCores, stream.GeneratorCores) // each has measured the whole process
+	if stream.Consume != nil {
+		rep.Consume = &ConsumeResult{}
+	}
 }
 
 // failures does not blame the broker for a rate that the generator could not offer.
@@ -171,7 +182,7 @@ func (p *PhaseResult) describeRecovery() string {
 	return fmt.Sprintf("within %.0f s", *p.RecoverySeconds)
 }
 
-func (w *WorkloadReport) tables() []table.Writer {
+func (w *WorkloadReport) streamTables() []table.Writer {
 	all := []table.Writer{w.streamTable()}
 	if w.Streams[0].Phases != nil {
 		all = append(all, w.phaseTable())
@@ -186,7 +197,7 @@ func (w *WorkloadReport) tables() []table.Writer {
 	if len(failed.Errors) > 0 {
 		all = append(all, failed.errorTable())
 	}
-	return append(all, w.whole.profileTables()...)
+	return all
 }
 
 // workloadRuns holds the rounds of `bench run`.
@@ -216,7 +227,8 @@ func (rs *workloadRuns) summary() (statements, []table.Writer) {
 	if len(rs.Rounds) > 1 {
 		return nil, []table.Writer{spreadTable(len(rs.Rounds), rs.Spread)}
 	}
-	return rs.Rounds[0].results(), rs.Rounds[0].tables()
+	w := rs.Rounds[0]
+	return w.results(), append(w.streamTables(), w.whole.profileTables()...)
 }
 
 func (rs *workloadRuns) write(out io.Writer, markdown bool) {

@@ -17,6 +17,8 @@ func RssAnonOf(int) (int64, error) { return 0, errors.ErrUnsupported }
 
 func CPUOf(int) (time.Duration, error) { return 0, errors.ErrUnsupported }
 
+func DeviceCounts(string) (operations, bytes int64, _ error) { return 0, 0, errors.ErrUnsupported }
+
 func ListensOn(int, uint16) (bool, error) { return false, errors.ErrUnsupported }
 
 func BootID() (string, error) { return "", errors.ErrUnsupported }

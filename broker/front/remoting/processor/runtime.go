@@ -113,7 +113,7 @@ func (s *service) addDelayInfo(info map[string]string) {
 
 // addCPUTime adds the user and system time of the process, for `peregrine bench`. The request must
 // have a field of the same name, so that other tools see no new line and simulations stay
-// repeatable. It also adds the size of the machine.
+// repeatable. It also adds the size of the machine, and the counts of the log's disk.
 func (s *service) addCPUTime(r *Request, info map[string]string) {
 	const key = "peregrineCpuNanos"
 	var used syscall.Rusage
@@ -123,6 +123,10 @@ func (s *service) addCPUTime(r *Request, info map[string]string) {
 		info["peregrineMemoryBytes"] = number(budget.TotalMemory())
 		if u, err := s.FS.DiskUsage(s.Store.LogDir()); err == nil {
 			info["peregrineUsableBytes"] = number(u.Usable)
+		}
+		if operations, bytes, err := sysio.DeviceCounts(s.Store.LogDir()); err == nil {
+			info["peregrineDiskOperations"] = number(operations)
+			info["peregrineDiskBytes"] = number(bytes)
 		}
 	}
 }
