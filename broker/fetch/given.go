@@ -5,6 +5,7 @@ import (
 
 	"peregrine/broker/tables/clients"
 	"peregrine/broker/tables/groups"
+	"peregrine/broker/tables/offsets"
 	"peregrine/broker/tables/topics"
 	"peregrine/internal/account"
 	"peregrine/internal/message"
@@ -21,18 +22,35 @@ type Position struct {
 	Topic   *topics.Topic
 	ID      message.QueueID
 	Offset  message.QueueOffset
-	Conn    clients.ConnID
-	Seeks   *Seeks // of that connection
+	// IsPush means a push consumer that does not broadcast. Any other consumer may keep its offsets
+	// itself, and the group's offset may then be arbitrarily old.
+	IsPush bool
+	Conn   clients.ConnID
+	Seeks  *Seeks // of that connection
 }
 
-// hasServed reports whether the group's pulls can have led to a position. With slaveReadEnable, a
-// member that this master has served may have gone on at a slave.
+// membersReturnWithin is the time in which the other members of a broadcasting group are expected
+// to show their stale positions too, once a member has been sent back. Later, a new connection is
+// more likely a member that has connected again, and would repeat all messages since the fork.
+const membersReturnWithin message.Millis = 10 * 60_000
+
+// hasServed reports whether the group's pulls can have led to a position, and whether the last pull
+// came over the same connection. With slaveReadEnable, any member may have gone on at a slave.
 //
 // hot: 0 allocs.
-func (s *Service) hasServed(p *Position) bool {
-	furthest, reader, ok := s.pulled.Served(p.Group.NameBytes(), p.Topic.NameBytes(), p.ID)
-	mayBeAnywhere := reader == uint32(p.Conn) || (reader != 0 && s.config.Load().SlaveReadEnable)
-	return ok && (p.Offset <= furthest || mayBeAnywhere)
+func (s *Service) hasServed(p *Position) (isServed, isLastReader bool) {
+	group, topic := p.Group.NameBytes(), p.Topic.NameBytes()
+	served, ok := s.pulled.Served(group, topic, p.ID)
+	if !ok || served.Reader == uint32(p.Conn) {
+		return ok, ok
+	}
+	if served.RewoundAt != 0 && message.SteadyNow()-served.RewoundAt < membersReturnWithin {
+		if online := s.clients.LookupGroup(group); online != nil && online.Broadcasting() {
+			var name [memberNameBytes]byte
+			served, ok = s.pulled.Served(offsets.AppendMemberName(name[:0], p.Group.Name(), uint64(p.Conn)), topic, p.ID)
+		}
+	}
+	return ok && (p.Offset <= served.Furthest || (served.Reader != 0 && s.config.Load().SlaveReadEnable)), false
 }
 
 // hasTold reports whether a consumer has asked for its position. It is also true if the table of

@@ -14,8 +14,8 @@ import (
 //
 // The broker need not know that this has happened. Each queue has a fork: its end when this broker
 // became the master, or 0 if the queue was made later. A position beyond the fork is stale unless
-// this master has given it out. A group that did not pull from the previous master may have missed
-// an earlier fork too, so its fork is its saved offset; see offsets.Table.MarkAway.
+// this master has given it out. A push consumer that did not pull from the previous master may have
+// missed an earlier fork too, so its fork is its group's offset; see offsets.Table.MarkAway.
 
 // NoteForks must be called by a new master before it takes messages. Dispatch must have caught up.
 func (s *Service) NoteForks() {
@@ -39,15 +39,16 @@ func (s *Service) IsStale(p *Position) (fork message.QueueOffset, isStale bool) 
 	group, topic := p.Group.NameBytes(), p.Topic.NameBytes()
 	q := cmp.Or(s.store.LookupQueue(topic, p.ID), unusedQueue)
 	exists := p.Offset <= q.Max() || p.Offset <= q.Next()
-	if exists && s.hasServed(p) {
+	isServed, isLastReader := s.hasServed(p)
+	if exists && isLastReader {
 		return 0, false
 	}
 	committed, _ := s.offsets.Query(group, topic, p.ID)
 	fork = max((*forks)[q], q.First())
-	if s.offsets.WasAway(group, topic) {
+	if p.IsPush && s.offsets.WasAway(group, topic) {
 		fork = max(min(fork, committed), q.First())
 	}
-	if exists && (p.Offset <= max(fork, committed) || s.hasTold(p, q)) {
+	if exists && (isServed || p.Offset <= max(fork, committed) || s.hasTold(p, q)) {
 		s.offsets.NoteReturn(group, topic)
 		return 0, false
 	}
@@ -65,7 +66,7 @@ func (s *Service) rewindIfStale(r *Request, h *wire.PullMessageHeader, lite bool
 	if r.inline && !commits && !lite && h.SysFlag&wire.PullSysFlagLitePull == 0 {
 		return StatusFound
 	}
-	fork, isStale := s.IsStale(&Position{r.Account, r.group, r.topic, r.id, r.Offset, r.Conn, r.Seeks})
+	fork, isStale := s.IsStale(&Position{r.Account, r.group, r.topic, r.id, r.Offset, commits, r.Conn, r.Seeks})
 	if !isStale {
 		return StatusFound
 	}

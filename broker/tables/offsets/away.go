@@ -10,24 +10,24 @@ func (t *Table) MarkAway() {
 	for _, each := range t.filter(func(p Pair) bool { return !t.isLight(p.Group, p.Topic) }) {
 		p := each.offsets
 		p.mu.Lock()
-		p.wasAway = p.interest.isAway
+		p.wasPresent = !p.interest.isAway
 		t.setAway(p, true)
 		p.mu.Unlock()
 	}
 }
 
-// WasAway reports whether a group has offsets in a topic, and did not pull it from the previous
-// master.
+// WasAway reports whether a group did not pull a topic from the previous master. That includes a
+// group that had no offsets there when this master began, as after the topic was created again.
 //
 // hot: 0 allocs.
 func (t *Table) WasAway(group, topic []byte) bool {
 	p := t.find(group, topic)
 	if p == nil {
-		return false
+		return true
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.wasAway
+	return !p.wasPresent
 }
 
 // NoteReturn records that a consumer of a group has shown a valid position in a topic.

@@ -52,10 +52,12 @@ type pair struct {
 	pressing bool
 	// See activity.go. These are guarded by mu. activeAt is 0 until it is known.
 	isUsed, lacksActivityEntry bool
-	wasAway                    bool // see away.go
+	wasPresent                 bool // see away.go
 	activeAt                   message.Millis
 	interest                   interest     // see filters.go; changing it requires both locks
 	pulled                     pulledFilter // not in a Table; guarded by mu
+
+	rewoundAt message.Millis // see Served; guarded by mu
 
 	ofTopic   linked.Element[*pair] // in Positions.topics; guarded by Positions.mu
 	next      *pair                 // in unlogged, which guards it
@@ -161,6 +163,9 @@ func (p *pair) advance(id message.QueueID, pull Pull) (known bool) {
 		}
 		q.endsWithReset = pull.ResetClient != 0
 		q.endsWithRewind = pull.IsRewind
+		if pull.IsRewind && p.rewoundAt == 0 {
+			p.rewoundAt = max(message.SteadyNow(), 1)
+		}
 		q.wasAskedAgain = pull.AsksAgain
 		q.offset = pull.Next
 		q.furthest = max(q.furthest, pull.Next)
@@ -197,17 +202,35 @@ func (t *Positions) WasAskedAgain(group, topic []byte, id message.QueueID, offse
 	return q.wasAskedAgain && q.offset == offset
 }
 
-// Served returns the highest offset that a group's pulls have been given in a queue, and the reader
-// of the last pull. The reader is 0 after a rewind, because that response may be lost, and the
-// consumer then repeats its stale pull.
+// Served is what a group's pulls of a queue have been given.
+type Served struct {
+	Furthest message.QueueOffset
+	// Reader is that of the last pull. It is 0 after a rewind, because that response may be lost,
+	// and the consumer then repeats its stale pull.
+	Reader uint32
+	// RewoundAt is the steady time of the group's first rewind in the topic, or 0.
+	RewoundAt message.Millis
+}
+
+// Served returns false if the group has not pulled the queue.
 //
 // hot: 0 allocs.
-func (t *Positions) Served(group, topic []byte, id message.QueueID) (furthest message.QueueOffset, reader uint32, ok bool) {
-	q, ok := t.entry(group, topic, id)
-	if q.endsWithRewind {
-		q.reader = 0
+func (t *Positions) Served(group, topic []byte, id message.QueueID) (_ Served, ok bool) {
+	p := t.find(group, topic)
+	if p == nil {
+		return Served{}, false
 	}
-	return q.furthest, q.reader, ok
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	i, ok := p.search(id)
+	if !ok {
+		return Served{}, false
+	}
+	served := Served{p.offsets[i].furthest, p.offsets[i].reader, p.rewoundAt}
+	if p.offsets[i].endsWithRewind {
+		served.Reader = 0
+	}
+	return served, true
 }
 
 // Start returns the first position that a group has had in a queue since the broker started.

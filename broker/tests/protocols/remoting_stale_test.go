@@ -1,7 +1,9 @@
 package protocols
 
 import (
+	"fmt"
 	"testing"
+	"time"
 
 	"peregrine/broker/front/frontend"
 	. "peregrine/broker/internal/harness"
@@ -90,6 +92,21 @@ func TestConsumerContinuesWhereTheLogWasCut(t *testing.T) {
 			c.Pull(committingPull(3, 1))
 			return restart(b, c)
 		}},
+		{name: "sent back before a third restart", pull: 5, committed: 1, want: 7, prepare: func(b *Broker, c *Client) *Client {
+			c = restart(b, c)
+			c.Pull(committingPull(5, 5))
+			c.Pull(committingPull(1, 1))
+			return restart(b, c)
+		}},
+		{name: "away while its topic was created again", pull: 1, committed: 1, code: moved, prepare: func(b *Broker, c *Client) *Client {
+			c.DeleteTopic("T")
+			sendTagged(b, "n1", "n2")
+			c = restart(b, c)
+			inOtherQueue := wire.UpdateConsumerOffsetRequestHeader{ConsumerGroup: "G", Topic: "T", QueueID: 1}
+			c.MustCall(wire.RequestUpdateConsumerOffset, inOtherQueue, "")
+			return c
+		}},
+		{name: "keeps its offsets itself", pull: 3, committed: -1, want: 7, prepare: restart},
 		{name: "another member has not got as far", pull: 5, committed: 5, code: moved, want: 3, prepare: otherPulls(1)},
 		{name: "another member was given the offset", pull: 5, committed: 2, want: 7, prepare: otherPulls(2)},
 		{name: "has asked for the end", pull: 5, committed: 5, code: moved, want: 3, prepare: func(_ *Broker, c *Client) *Client {
@@ -193,4 +210,27 @@ func TestMemberFollowsAResetThatWasPushedToIt(t *testing.T) {
 	b.Connect().MustCall(wire.RequestInvokeBrokerToResetOffset, reset, "")
 	sendTagged(b, "n1")
 	ExpectPull(t, joinWithTags(b, "b", 1, "*").Pull(committingPull(2, 2)), "code 0 next 3 n1")
+}
+
+func TestEachBroadcastingMemberIsSentBack(t *testing.T) {
+	t.Parallel()
+	InVirtualTime(t, func(t *testing.T) {
+		b := Start(t, lasting)
+		join := func(id string) *Client {
+			c := b.Connect()
+			c.Request(wire.RequestHeartBeat, fmt.Appendf(nil, `{"clientID":%q,"consumerDataSet":[{"groupName":"G",`+
+				`"messageModel":"BROADCASTING","subscriptionDataSet":[{"topic":"T","subString":"*","subVersion":1}]}]}`, id))
+			return c
+		}
+		sendTagged(b, "n1", "n2", "n3")
+		first, second := join("first"), join("second")
+		for _, member := range []*Client{first, second} {
+			ExpectPull(t, member.Pull(pushPull(2, 1)), "code 21 next 0")
+			ExpectPull(t, member.Pull(pushPull(0, 1)), "code 0 next 3 n1 n2 n3")
+		}
+		ExpectPull(t, first.Pull(pushPull(3, 1)), "code 19 next 3")
+
+		waitAsMembers(11*time.Minute, first, second)
+		ExpectPull(t, join("second").Pull(pushPull(3, 1)), "code 19 next 3")
+	})
 }

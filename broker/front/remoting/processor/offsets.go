@@ -123,12 +123,15 @@ func (s *service) predatesReset(from clients.ConnID, group *groups.Group, topic 
 // An administrator's tool may commit any offset. A consumer that has just connected again is no
 // member yet either, and only its client tells it from a tool.
 func (s *service) isStaleCommit(r *Request, group *groups.Group, topic *topics.Topic, h *wire.UpdateConsumerOffsetRequestHeader) bool {
-	if _, isMember := s.Clients.LookupGroup(group.NameBytes()).InterestOf(r.Conn); !isMember && r.Cmd.MayCommitForTool() {
+	online := s.Clients.LookupGroup(group.NameBytes())
+	_, isMember := online.InterestOf(r.Conn)
+	if !isMember && r.Cmd.MayCommitForTool() {
 		return false
 	}
+	isPush := online == nil || online.Settings().ConsumeType != wire.ConsumeActively
 	id := message.QueueID(h.QueueID)
 	_, isStale := s.Fetch.IsStale(&fetch.Position{Account: r.Access.Account(), Group: group, Topic: topic, ID: id,
-		Offset: message.QueueOffset(h.CommitOffset), Conn: r.Conn, Seeks: r.Seeks})
+		Offset: message.QueueOffset(h.CommitOffset), IsPush: isPush, Conn: r.Conn, Seeks: r.Seeks})
 	// A consumer that was sent back goes on committing its old position for some seconds.
 	return isStale || s.Pulled.EndsWithReset(group.NameBytes(), topic.NameBytes(), id)
 }
