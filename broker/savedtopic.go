@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 
 	"peregrine/broker/delay"
@@ -36,6 +37,8 @@ type SavedTopic struct {
 	Counts struct{ Messages, Timers, Transactions, Retries, Bytes int64 }
 	// Groups has the offsets at which each group continues.
 	Groups map[string]map[message.QueueID]message.QueueOffset
+	// Missed counts for each group the messages after its offsets that the store no longer has.
+	Missed map[string]int64
 	// HasGaps means that messages are missing within a queue, as after compaction. A restored queue
 	// has no gaps. It ends at the same offset, so the messages before a gap get higher offsets. A
 	// consumer that is still there then repeats messages, but skips none.
@@ -115,9 +118,16 @@ func cloneView(v *message.View) *message.View {
 func (t *SavedTopic) Survey() error {
 	t.first = map[message.QueueID]message.QueueOffset{}
 	ends := map[message.QueueID]message.QueueOffset{}
+	oldest := map[message.QueueID]message.QueueOffset{} // the first saved message, or the end
+	for _, q := range t.b.store.QueuesOf(t.name) {
+		oldest[q.ID()] = q.Next()
+	}
+	queues := message.QueueID(min(t.Config.ReadQueueNums, topics.QueueNumsMax))
 	err := t.eachMessage(func(r *message.Record) error {
 		if end, hasBegun := ends[r.QueueID]; !hasBegun {
 			t.first[r.QueueID] = r.QueueOffset
+			oldest[r.QueueID] = r.QueueOffset
+			queues = max(queues, r.QueueID+1) // a topic that has shrunk may grow again
 		} else if r.QueueOffset != end {
 			t.first[r.QueueID] += r.QueueOffset - end
 			t.HasGaps = true
@@ -126,14 +136,16 @@ func (t *SavedTopic) Survey() error {
 		return t.count(&t.Counts.Messages, r)
 	})
 	t.Groups = map[string]map[message.QueueID]message.QueueOffset{}
+	t.Missed = map[string]int64{}
 	for _, group := range t.b.offsets.GroupsOf(t.name) {
 		if t.b.groups.Find(group) == nil {
 			continue
 		}
 		t.Groups[group] = map[message.QueueID]message.QueueOffset{}
-		for id := range message.QueueID(min(t.Config.ReadQueueNums, topics.QueueNumsMax)) {
+		for id := range queues {
 			if offset, ok := t.continuation(group, t.name, id); ok {
 				t.Groups[group][id] = min(max(offset, t.first[id]), ends[id])
+				t.Missed[group] += int64(max(oldest[id]-offset, 0))
 			}
 		}
 	}
@@ -181,7 +193,7 @@ func (t *SavedTopic) eachMessage(visit func(*message.Record) error) error {
 	}
 	slices.Sort(ids)
 	for _, id := range slices.Compact(ids) {
-		err := t.eachInQueue(t.name, id, 0, func(v *message.View) error { return visit(new(v.StoredRecord())) })
+		err := t.eachInQueue(t.name, id, 0, math.MaxInt64, func(v *message.View) error { return visit(new(v.StoredRecord())) })
 		for i := 0; err == nil && i < len(t.late[id]); i++ {
 			err = visit(&t.late[id][i])
 		}
@@ -193,7 +205,7 @@ func (t *SavedTopic) eachMessage(visit func(*message.Record) error) error {
 }
 
 // eachInQueue passes over the messages that are corrupt, of which the restore has warned.
-func (t *SavedTopic) eachInQueue(topic string, id message.QueueID, from message.QueueOffset, visit func(*message.View) error) error {
+func (t *SavedTopic) eachInQueue(topic string, id message.QueueID, from, to message.QueueOffset, visit func(*message.View) error) error {
 	q := t.b.store.LookupQueue([]byte(topic), id)
 	if q == nil {
 		return nil
@@ -201,7 +213,7 @@ func (t *SavedTopic) eachInQueue(topic string, id message.QueueID, from message.
 	var reader store.MessageReader
 	var record []byte
 	var v message.View
-	c := q.Cursor(max(from, q.First()), q.Max(), make([]store.Unit, 1024), store.Blocking)
+	c := q.Cursor(max(from, q.First()), min(to, q.Max()), make([]store.Unit, min(to-from, 1024)), store.Blocking)
 	for c.Next() {
 		var err error
 		if record, err = reader.Read(q, record[:0], c.Offset(), *c.Unit(), &v); err == nil && !v.IsFiller() {
@@ -244,13 +256,9 @@ func (t *SavedTopic) eachPending(visit func(*message.Record) error) error {
 	if err == nil {
 		err = t.b.delays.EachPending(t.name, convert)
 	}
-	var v message.View
 	t.b.transactions.EachOpen(func(open transaction.Open) {
-		if err != nil || open.Topic != t.name || t.b.store.TopicDeletedAfter(t.name, open.PhyOffset) {
-			return
-		}
-		if _, err = t.b.store.ReadRecord(nil, open.PhyOffset, &v); err == nil {
-			err = convert(&v)
+		if err == nil && open.Topic == t.name && !t.b.store.TopicDeletedAfter(t.name, open.PhyOffset) {
+			err = t.eachInQueue(topics.HalfTopic, 0, open.QueueOffset, open.QueueOffset+1, convert)
 		}
 	})
 	for i := 0; err == nil && i < len(t.latePending); i++ {
@@ -273,7 +281,7 @@ func (t *SavedTopic) EachRetry(visit func(group string, r *message.Record) error
 			slices.SortFunc(queues, func(a, b *store.Queue) int { return int(a.ID() - b.ID()) })
 			for _, q := range queues {
 				from, _ := t.continuation(group, name, q.ID())
-				err := t.eachInQueue(name, q.ID(), from, func(v *message.View) error {
+				err := t.eachInQueue(name, q.ID(), from, math.MaxInt64, func(v *message.View) error {
 					if !t.b.pops.IsRetryOf(group, t.name, v) {
 						return nil
 					}

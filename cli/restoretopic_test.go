@@ -261,6 +261,7 @@ func TestMovedMessagesComeBack(t *testing.T) {
 	s.produceAndAwait("unacknowledged", 1)
 	s.pop(time.Hour, false)
 	s.expect("produce orders unread", exit.OK, "")
+	s.beginTransaction("open")
 	s.expect("produce busy --count 80 "+strings.Repeat("x", 30_000), exit.OK, "")
 	testutil.Eventually(t, "the deletion of a log file", func() bool {
 		return !strings.Contains(s.fetch("/metrics"), "peregrine_retention_log_files_total 0\n")
@@ -270,6 +271,31 @@ func TestMovedMessagesComeBack(t *testing.T) {
 
 	s.expect(s.deleteOrders(s.firstBackup(""), ""), exit.OK, "restored")
 	testutil.Equal(t, "the messages", s.popAll(), "new unacknowledged unread")
+	s.awaitValues("message transactions orders", "id", "open")
+}
+
+func TestShrunkTopicKeepsTheOffsetsInItsOtherQueues(t *testing.T) {
+	t.Parallel()
+	s := startServer(t)
+	s.createOrdersAndBilling("2")
+	s.produceAndAwait("--spread a b", 2)
+	s.expect("consume orders --group billing", exit.OK, "")
+	s.expect("topic update orders -q 1 --yes", exit.OK, "updated")
+	s.expect(s.deleteOrders(s.firstBackup(""), ""), exit.OK, "restored")
+	s.expect("topic update orders -q 2 --yes", exit.OK, "updated")
+	testutil.Equal(t, "the messages of billing", s.values("consume orders --group billing", "body"), "")
+}
+
+func TestRestoreWarnsOfUnreadMessagesThatAreGone(t *testing.T) {
+	t.Parallel()
+	s := startServer(t, append([]string{"mappedFileSizeCommitLog=1048576", "maxMessageSize=65536", "cleanFileForciblyEnable=true"},
+		eagerRetention...)...)
+	s.createOrdersAndBilling("1")
+	s.expect("produce orders --count 3 expired", exit.OK, "")
+	s.expect("produce busy --count 40 "+strings.Repeat("x", 30_000), exit.OK, "")
+	s.awaitValues("consume orders --from beginning", "body", "")
+	s.expect("config set fileReservedTime=48 --yes", exit.OK, "")
+	s.expect(s.deleteOrders(s.firstBackup(""), ""), exit.OK, "group billing had not reached 3 messages that retention has deleted")
 }
 
 func TestRestoredTopicLacksTheTier(t *testing.T) {
@@ -367,7 +393,13 @@ func TestTopicThatWasCreatedAgainIsRestoredOnlyIfItIsEmpty(t *testing.T) {
 		s.expect("topic describe orders", exit.OK, " rw ")
 		s.expect("topic delete orders --yes", exit.OK, "deleted")
 	}
+	s.expect(restore, exit.Failed, "has deleted topic orders again at")
 	s.expect("backup "+dir, exit.OK, "broker-a")
+	s.expect("topic create orders --attribute cleanup.policy=COMPACTION", exit.OK, "created")
+	exact := restore + " --until " + time.UnixMilli(millis).Format("2006-01-02T15:04:05.000")
+	s.expect(exact, exit.Failed, "with another cleanup.policy, which cannot be changed; delete the topic first; nothing was changed")
+	s.expect("topic delete orders --yes", exit.OK, "deleted")
+	s.expect(exact+" --dry-run", exit.OK, "would restore")
 	s.expect("topic create orders -q 8", exit.OK, "created")
 	s.expect(restore+" --until 2020-01-01", exit.Failed, "does not cover 2020-01-01 00:00:00; it covers 20")
 	s.expect(restore+" --until "+time.UnixMilli(millis).Format("2006-01-02T15:04:05"), exit.OK, "restored")
@@ -460,4 +492,26 @@ func TestRestoringATopicNeedsTheRightsOfWhatItChanges(t *testing.T) {
 	}
 	s.expect(restore, exit.OK, "restored")
 	s.expect("consume orders --group billing"+as+"root", exit.OK, "kept")
+}
+
+// The progress lies among the consumer offsets, which a start lowers to the ends of their queues.
+func TestRepeatedRestoreRequestStoresATimerOnce(t *testing.T) {
+	t.Parallel()
+	store := t.TempDir()
+	due := time.Now().Add(time.Hour).UnixMilli()
+	timer := message.Record{Topic: []byte(message.TimerTopic),
+		Properties: fmt.Appendf(nil, "REAL_TOPIC\x01orders\x02REAL_QID\x010\x02TIMER_OUT_MS\x01%d\x02", due)}
+	body := make([]byte, timer.Size())
+	timer.EncodeTo(body)
+	for _, name := range []string{"before a restart", "after a restart"} {
+		t.Run(name, func(t *testing.T) {
+			s := startServerIn(t, store)
+			s.run("topic create orders --perm none")
+			for range 2 {
+				s.call(wire.RequestRestoreTopic, wire.RestoreTopicRequestHeader{Topic: "orders", Moment: 1, Total: 2}, string(body))
+			}
+			end, _ := s.call(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: message.TimerTopic}, "").GetExt("offset")
+			testutil.Equal(t, "the number of timers", string(end), "1")
+		})
+	}
 }

@@ -185,6 +185,9 @@ func (s *Store) TopicDeletedAfter(topic string, phy message.PhyOffset) bool {
 	return phy < s.dir.Tombstones.StartOffset(topic)
 }
 
+// TopicDeletionTime returns when a topic was last deleted, or 0 if it has no tombstone.
+func (s *Store) TopicDeletionTime(topic string) message.Millis { return s.dir.Tombstones.Time(topic) }
+
 // HoldDeletions postpones topic deletions until release is called, so that a result of
 // TopicDeletedAfter stays valid during an append. It waits for a running deletion.
 func (s *Store) HoldDeletions() (release func()) {

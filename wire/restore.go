@@ -34,6 +34,9 @@ type RestoreTopicResponseHeader struct {
 	Position int64 `wire:"position"` // the number of records that are stored
 	// IsOpen means that all records are stored, and that the topic has been opened since.
 	IsOpen bool `wire:"isOpen,omitempty"`
+	// DeletedAt is when the broker has last deleted the topic, in milliseconds, or 0 if that is not
+	// known. Only a dry run tells it.
+	DeletedAt int64 `wire:"deletedAt,omitempty"`
 	// Refused counts the messages of the request that the group can no longer get, for example
 	// because the group was deleted.
 	Refused int64 `wire:"refused,omitempty"`

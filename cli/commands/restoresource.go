@@ -49,12 +49,12 @@ func (r *topicRestore) findMoment(ctx context.Context, p *restorePart) (err erro
 	if err != nil {
 		return err
 	}
-	// Times are shown in seconds. So a --until in the second of a deletion means that deletion.
+	// A --until in the second of a deletion, or in its millisecond, means that deletion.
 	since, before := r.until, r.until.Add(time.Second)
 	if r.until.IsZero() {
 		before = p.log.Newest().Moment()
 	} else if r.until.Nanosecond() != 0 {
-		before = since
+		before = since.Add(time.Millisecond)
 	}
 	p.deletion, err = p.log.LastDeletion(ctx, since, before, func(v *message.View) bool { return topics.BeginsDeletion(v, r.topic) })
 	p.moment = r.until

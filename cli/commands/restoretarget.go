@@ -5,9 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"peregrine/admin"
+	"peregrine/broker/tables/attribute"
 	"peregrine/internal/message"
 	"peregrine/internal/output"
 	"peregrine/internal/plural"
@@ -77,6 +79,35 @@ func (r *topicRestore) check(ctx context.Context, p *restorePart) error {
 	for _, group := range append([]string{""}, p.groups...) {
 		if err := r.send(ctx, p, wire.RestoreTopicRequestHeader{DryRun: true, Bytes: p.saved.Counts.Bytes, Group: group}, nil); err != nil {
 			return err
+		}
+	}
+	if p.progress.IsOpen {
+		return nil
+	}
+	return cmp.Or(r.expectLastDeletion(p), r.expectSameKind(ctx, p))
+}
+
+// expectLastDeletion fails if the backup lacks the deletion that the user most likely means.
+func (r *topicRestore) expectLastDeletion(p *restorePart) error {
+	if !r.until.IsZero() || p.progress.DeletedAt <= p.log.Newest().Moment().UnixMilli() {
+		return nil
+	}
+	return fmt.Errorf(`%s has deleted topic %s again at %s, after the last backup; to undo that deletion, run "peregrine backup %s" `+
+		"first; to undo the earlier deletion, pass --until %s", p.master.Name, r.topic, output.Time(p.progress.DeletedAt), r.from,
+		output.Time(p.deletion.Time.UnixMilli()))
+}
+
+// expectSameKind fails if the topic has been created again, and cannot get its old attributes.
+func (r *topicRestore) expectSameKind(ctx context.Context, p *restorePart) error {
+	configs, err := r.TopicConfigs(ctx, []admin.Server{p.master}, r.topic)
+	if err != nil || configs[p.master] == nil {
+		return err
+	}
+	for _, change := range admin.AttributeDifference(configs[p.master].Attributes, p.saved.Config.Attributes) {
+		key, _, _ := strings.Cut(change, "=")
+		if definition, isKnown := attribute.TopicSet()[key]; isKnown && !definition.Changeable {
+			return fmt.Errorf("topic %s exists on %s with another %s, which cannot be changed; delete the topic first", r.topic,
+				p.master.Name, key)
 		}
 	}
 	return nil
@@ -163,8 +194,14 @@ func (r *topicRestore) copyRecords(ctx context.Context, p *restorePart) error {
 func (r *topicRestore) moveGroups(ctx context.Context, p *restorePart) error {
 	for _, group := range p.groups {
 		for id, offset := range p.saved.Groups[group] {
-			h := wire.ResetOffsetRequestHeader{Topic: r.topic, Group: group, QueueID: new(int32(id)), Offset: new(int64(offset))}
-			if _, err := r.call(ctx, p, wire.RequestInvokeBrokerToResetOffset, h, nil); err != nil {
+			code := wire.RequestInvokeBrokerToResetOffset
+			var h any = wire.ResetOffsetRequestHeader{Topic: r.topic, Group: group, QueueID: new(int32(id)), Offset: new(int64(offset))}
+			if int32(id) >= p.saved.Config.ReadQueueNums { // no consumer reads this queue
+				code = wire.RequestUpdateConsumerOffset
+				h = wire.UpdateConsumerOffsetRequestHeader{Topic: r.topic, ConsumerGroup: group, QueueID: int32(id),
+					CommitOffset: int64(offset)}
+			}
+			if _, err := r.call(ctx, p, code, h, nil); err != nil {
 				return err
 			}
 		}

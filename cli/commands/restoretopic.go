@@ -17,6 +17,7 @@ import (
 	"peregrine/admin"
 	"peregrine/broker"
 	"peregrine/internal/output"
+	"peregrine/internal/plural"
 	"peregrine/internal/sysio"
 	"peregrine/store/backup"
 	"peregrine/wire"
@@ -223,6 +224,10 @@ func (r *topicRestore) describe(ctx context.Context, p *restorePart) error {
 			p.groups = append(p.groups, group)
 		} else {
 			warnings = append(warnings, "group "+group+" has been deleted; create it first if it is to get its offsets back")
+		}
+		if missed := p.saved.Missed[group]; missed > 0 {
+			warnings = append(warnings, fmt.Sprintf("group %s had not reached %s that retention has deleted, and that the backup lacks",
+				group, plural.Count(missed, "message")))
 		}
 	}
 	if p.hadTier {

@@ -53,6 +53,13 @@ func (d *Tombstones) StartOffset(topic string) message.PhyOffset {
 	return tombstoneOf(d.byTopic, topic).At
 }
 
+// Time returns the time of the topic's own tombstone, or 0.
+func (d *Tombstones) Time(topic string) message.Millis {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.byTopic[topic].Time
+}
+
 // Offsets returns the offset of each tombstone, and of each entry of a takeover.
 func (d *Tombstones) Offsets() map[string]message.PhyOffset {
 	d.mu.Lock()

@@ -43,6 +43,7 @@ func (s *service) restoreTopic(r *Request, h wire.RestoreTopicRequestHeader) wir
 	case rejection != nil:
 		return rejection.Reply()
 	case h.DryRun || progress.IsOpen:
+		progress.DeletedAt = int64(s.Store.TopicDeletionTime(h.Topic))
 		return success(progress, nil)
 	case topic == nil || !topic.IsClosed():
 		return refuseRestore("topic %s must exist with the permission none while it is restored", h.Topic).Reply()
