@@ -3,6 +3,7 @@ package bench
 import (
 	"fmt"
 	"math"
+	"slices"
 
 	"peregrine/bench/workload"
 )
@@ -67,6 +68,9 @@ func groupResults(r *run, workers []*worker) []GroupResult {
 		})
 		if !r.opts.keepsOrder() {
 			result.Reordered = 0
+		}
+		if r.isCanceled.Load() && r.opts.Delay > 0 {
+			result.Lost = 0 // the missing messages may not be due yet
 		}
 	}
 	return results
@@ -145,6 +149,11 @@ func (rep *Report) validateConsume(r *run, warn, fail func(format string, args .
 		return
 	}
 	received := uint64(0)
+	isMissing := func(g GroupResult) bool { return g.Lost > 0 }
+	if most := r.opts.listenerRate(); rep.Rate > most && slices.ContainsFunc(c.Groups, isMissing) {
+		fail("the listeners were the limit: each group can process %.0f messages/s, so the missing messages may still be waiting; "+
+			"raise consumers or --drain, or lower processing", most)
+	}
 	for _, g := range c.Groups {
 		received += g.Received
 		if g.Lost > 0 && r.opts.consumes == consumeArriving {
@@ -173,7 +182,7 @@ func (rep *Report) validateConsume(r *run, warn, fail func(format string, args .
 	if c.Delivery != nil && c.Delivery.Count == 0 {
 		warn("no delivery has fallen into the measured period, so its latency is unknown")
 	}
-	if received == 0 && !rep.Interrupted {
+	if received == 0 && !rep.Interrupted && !rep.hadNoArrival() {
 		fail("nothing was received")
 	}
 	if r.opts.consumes == consumeOnce && r.doneNs.Load() == 0 && !rep.Interrupted {

@@ -55,17 +55,16 @@ func readResult(file string) (*savedResult, error) {
 	return r, nil
 }
 
-// workload describes the load, and is equal for results that can be compared.
-func (r *savedResult) workload() string {
-	first := &r.Rounds[0]
-	if first.Streams == nil {
-		return first.Conditions.title()
+// workload describes each stream, and is equal for results that can be compared.
+func (r *savedResult) workload() (streams []string) {
+	describe := func(c *Conditions) { streams = append(streams, c.title()+"; "+c.Details) }
+	for _, s := range r.Rounds[0].Streams {
+		describe(&s.Conditions)
 	}
-	var titles []string
-	for _, s := range first.Streams {
-		titles = append(titles, s.Conditions.title())
+	if streams == nil {
+		describe(&r.Rounds[0].Conditions)
 	}
-	return strings.Join(titles, " + ")
+	return streams
 }
 
 func (r *savedResult) describe(side string, all *statements) {
@@ -177,9 +176,9 @@ func differenceOf(beforeFile, afterFile string, threshold float64) (*difference,
 	if err != nil {
 		return nil, err
 	}
-	d := &difference{Workload: before.workload(), Changes: changesOf(before.Spread, after.Spread), threshold: threshold}
-	if after.workload() != d.Workload {
-		return nil, fmt.Errorf("the workloads differ; %s has %q, and %s has %q", beforeFile, d.Workload, afterFile, after.workload())
+	d := &difference{Workload: before.Rounds[0].Conditions.Command, Changes: changesOf(before.Spread, after.Spread), threshold: threshold}
+	if a, b := before.workload(), after.workload(); !slices.Equal(a, b) {
+		return nil, fmt.Errorf("the workloads differ; %s has %q, and %s has %q", beforeFile, a, afterFile, b)
 	}
 	var facts statements
 	before.describe("before", &facts)

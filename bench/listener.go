@@ -26,6 +26,15 @@ type laterAck struct {
 	send  func(opaque int32)
 }
 
+// listenerRate returns how many messages a group can process in a second. It can be infinite.
+func (o *Options) listenerRate() float64 {
+	threads := o.PullConnections * listenerThreads
+	if o.Kind == workload.Ordered {
+		threads = min(threads, o.Queues*o.Topics)
+	}
+	return float64(threads) / o.Processing.Seconds()
+}
+
 // process gives a message of poll p to a thread, and returns when that thread begins with it. The
 // poll asks for more messages only then, so the backlog of a slow consumer stays on the broker.
 //

@@ -105,6 +105,9 @@ type Conditions struct {
 	Filter          string  `json:"filter,omitempty"`
 	Backlog         int     `json:"backlog,omitempty"`
 	Delayed         float64 `json:"delayed,omitempty"` // share of messages
+
+	// Details has what else shapes the load, for the comparison of two results.
+	Details string `json:"details,omitempty"`
 }
 
 // Broker describes a broker under test. Fields that it does not report are empty.
@@ -174,6 +177,8 @@ func conditionsOf(o *Options) Conditions {
 		TLS: o.Security.TLS != nil, Signed: o.Security.Credentials.AccessKey != "",
 	}
 	c.Command = o.Mode
+	c.Details = fmt.Sprintf("%s, %s, %d queues, delay %v, processing %v, backlog %d, tags %q, keys %t, phases %v", o.Kind, o.Protocol,
+		o.Queues, o.Delay, o.Processing, o.Backlog, o.Tags, o.Keys, o.Shape)
 	c.Protocol = o.Protocol
 	c.Topics = o.Topics
 	c.TLS = c.TLS || (o.Protocol == ProtocolGRPC && o.GRPCTLS)
@@ -306,6 +311,11 @@ func (rep *Report) wantedRate(r *run) float64 {
 	return r.opts.Rate
 }
 
+// hadNoArrival reports whether a stream is so rare that, by chance, no message was due.
+func (rep *Report) hadNoArrival() bool {
+	return rep.Conditions.Arrivals == "Poisson" && rep.Offered == 0
+}
+
 // validate fills in Warnings and Failures.
 func (rep *Report) validate(r *run) {
 	warn := func(format string, args ...any) { rep.Warnings = append(rep.Warnings, fmt.Sprintf(format, args...)) }
@@ -354,7 +364,7 @@ func (rep *Report) validate(r *run) {
 			warn("latencies exclude requests that got no response, so the longest waits are missing")
 		}
 	}
-	if rep.Acked == 0 && r.opts.Connections > 0 && !rep.Interrupted {
+	if rep.Acked == 0 && r.opts.Connections > 0 && !rep.Interrupted && !rep.hadNoArrival() {
 		fail("no message was acknowledged")
 	}
 	if r.opts.Rate > 0 && !rep.Interrupted {

@@ -47,6 +47,8 @@ type run struct {
 	doneNs          atomic.Int64 // when readersLeft reached 0
 	limitNs         atomic.Int64 // when the first connection had sent its share of MessageLimit
 
+	isCanceled atomic.Bool // by the user
+
 	// endBoundary is the index in boundaries at which sending stops. It starts as the last index;
 	// interrupt lowers it to one that no worker has reached.
 	endBoundary atomic.Int64
@@ -85,6 +87,15 @@ func (r *run) streamOf(connection uint32, delayed bool) uint32 {
 		return connection + uint32(r.opts.Connections)
 	}
 	return connection
+}
+
+// drainNs returns how long the workers wait after the last send. A canceled run does not wait for
+// its delayed messages.
+func (r *run) drainNs() int64 {
+	if r.isCanceled.Load() {
+		return int64(r.opts.Drain - r.opts.Delay)
+	}
+	return int64(r.opts.Drain)
 }
 
 // finishReader ends the run if nothing is left to read.
@@ -173,7 +184,10 @@ func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*out
 	stopFollowing := r.followMasters()
 	cpuBefore, began := processCPU(), time.Now()
 	r.plan(cmp.Or(r.startNs, r.nowNs()))
-	unwatch := context.AfterFunc(ctx, r.interrupt)
+	unwatch := context.AfterFunc(ctx, func() {
+		r.isCanceled.Store(true)
+		r.interrupt()
+	})
 	defer unwatch()
 	for _, w := range workers {
 		go w.work()

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -112,6 +113,9 @@ func runStreams(ctx context.Context, name string, streams []Options, notes io.Wr
 	}
 
 	fmt.Fprintf(notes, "running %s for %v, after %v of warm-up\n", name, streams[0].Duration, streams[0].Warmup)
+	if delay := slices.MaxFunc(streams, func(a, b Options) int { return cmp.Compare(a.Delay, b.Delay) }).Delay; delay > 0 {
+		fmt.Fprintf(notes, "the last delayed messages are due %v after that\n", delay)
+	}
 	reports := make([]*Report, len(runs))
 	running, ctx := errgroup.WithContext(ctx)
 	startNs := runs[0].nowNs() + int64(streamsStartTime)

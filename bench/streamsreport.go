@@ -140,7 +140,7 @@ func p99(l *Latency) int64     { return l.P99Ns }
 func longest(l *Latency) int64 { return l.MaxNs }
 
 func (w *WorkloadReport) streamTable() table.Writer {
-	t := newTable("stream", "kind", "protocol", "messages/s", "send p50", "p99", "delivery p50", "p99", "max", "lost", "repeated",
+	t := newTable("stream", "kind", "protocol", "messages/s", "send p50", "p99", "delivery p50", "p99", "max", "missing", "repeated",
 		"out of order")
 	for _, s := range w.Streams {
 		consumed, sent := cmp.Or(s.Consume, &ConsumeResult{}), cmp.Or(s.Response, s.Service)

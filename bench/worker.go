@@ -267,7 +267,7 @@ func (w *worker) advance(now int64) bool {
 	if w.plan != nil {
 		queued = w.plan.len
 	}
-	if !w.drained(queued, now) && now < r.boundaries[w.boundary]+int64(w.run.opts.Drain) {
+	if !w.drained(queued, now) && now < r.boundaries[w.boundary]+r.drainNs() {
 		return true
 	}
 	w.pulling = false
@@ -338,7 +338,7 @@ func (w *worker) handOver(endNs int64) {
 // wakeNs returns the deadline of the next wait.
 func (w *worker) wakeNs(now int64) int64 {
 	r := w.run
-	at := r.boundaries[w.boundary] + int64(w.run.opts.Drain)
+	at := r.boundaries[w.boundary] + r.drainNs()
 	if w.sending {
 		at = r.boundaries[w.boundary+1]
 		if w.plan != nil {
