@@ -37,6 +37,22 @@ func (sub *subscription) noteFilter(r *Request) {
 	sub.grown += int64(r.Filter.Bytes())
 }
 
+// MemberFilters returns the filters that the members of a group have last popped a topic with.
+func (s *Service) MemberFilters(group, topic string) (filters []*filter.Matcher) {
+	sub := s.lock(subKey{group, topic}, false)
+	if sub == nil {
+		return nil
+	}
+	defer sub.mu.Unlock()
+	online := s.o.Clients.LookupGroup(sub.groupName)
+	for conn, f := range sub.filters {
+		if _, isMember := online.InterestOf(conn); isMember {
+			filters = append(filters, f)
+		}
+	}
+	return filters
+}
+
 // comparedFiltersMax bounds the search for duplicates in p.others. A deployment has a few filters
 // that many members share, and each of those filters is listed once. If the members have more
 // filters, a duplicate costs less than a set would that every pop has to build.

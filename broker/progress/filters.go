@@ -88,11 +88,14 @@ func (t *Tracker) filterText(group, topic string) string {
 		return saved
 	case online.Broadcasting():
 		return ""
-	case !online.MayDiffer():
+	}
+	// A gRPC consumer declares a new filter only minutes after it has begun to use that filter.
+	used := t.Pops.MemberFilters(group, topic)
+	if !online.MayDiffer() && !slices.ContainsFunc(used, func(m *filter.Matcher) bool { return !m.Equal(&subscription.Matcher) }) {
 		return textOf(&subscription.Matcher)
 	}
 	texts := map[string]bool{}
-	for _, m := range online.Filters(topic) {
+	for _, m := range append(online.Filters(topic), used...) {
 		texts[textOf(m)] = true
 	}
 	if len(texts) < 2 {

@@ -211,10 +211,10 @@ func TestReceiverThatIsSlowToConnectAfterARestartMissesNothing(t *testing.T) {
 	InVirtualTime(t, func(t *testing.T) {
 		b := Start(t, WithGRPC(), lasting, OnDisk(faultfs.New()))
 		b.AddTopic("T", "", 1)
-		declare := func(tag string) {
+		declare := func(member string) {
 			settings := Subscribing("G", "T", "")
-			settings.GetSubscription().Subscriptions[0].Expression = receiveOfTags(tag).FilterExpression
-			b.DialGRPC(tag).Settings(settings)
+			settings.GetSubscription().Subscriptions[0].Expression = receiveOfTags("p").FilterExpression
+			b.DialGRPC(member).Settings(settings)
 		}
 		consume := func(tag, want string) {
 			t.Helper()
@@ -222,8 +222,9 @@ func TestReceiverThatIsSlowToConnectAfterARestartMissesNothing(t *testing.T) {
 			Expect(c, pb.Code_OK, c.AckMessage, AckOf("G", c.ExpectIDs(receiveOfTags(tag), want)...))
 		}
 		declare("p")
-		declare("r")
-		sendTagged(b, "p0")
+		declare("r") // this member changes its filter, and does not declare that yet
+		sendTagged(b, "r0", "p0")
+		consume("r", "r0#1")
 		consume("p", "p0#1")
 		time.Sleep(20 * time.Second)
 
