@@ -48,6 +48,9 @@ type Options struct {
 
 // Service serves pulls. It is safe for concurrent use.
 type Service struct {
+	// VIPSeeks is for all connections to the VIP port, whose clients pull over other connections.
+	VIPSeeks Seeks
+
 	store       *store.Store
 	topics      *topics.Table
 	groups      *groups.Table
@@ -67,8 +70,6 @@ type Service struct {
 	stopping    atomic.Bool                   // see Shutdown
 
 	forks atomic.Pointer[map[*store.Queue]message.QueueOffset] // nil until the broker is the master
-
-	sharedSeeks Seeks
 
 	brokerGets *stats.Item
 	userGets   *stats.Item // excludes system topics

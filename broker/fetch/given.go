@@ -58,20 +58,18 @@ func (s *Service) hasServed(p *Position) (isServed, isLastReader bool) {
 //
 // hot: 0 allocs.
 func (s *Service) hasTold(p *Position, q *store.Queue) bool {
-	isTold := p.Seeks.covers(q, p.Offset) || s.sharedSeeks.covers(q, p.Offset)
+	// The VIP port is shared by all clients. A push consumer asks there only if its group is new.
+	mayUseVIP := !p.IsPush || s.offsets.IsUndecided(p.Group.NameBytes(), p.Topic.NameBytes(), p.ID)
+	isTold := p.Seeks.covers(q, p) || (mayUseVIP && s.VIPSeeks.covers(q, p))
 	return isTold || !s.pulled.HasRoomFor(p.Account, p.Group.Name(), p.Topic.Name(), p.ID)
 }
-
-// SharedSeeks is for offsets that a consumer may use on another connection: those of the VIP port,
-// which serves no pulls, and the resets that the broker pushes to all members.
-func (s *Service) SharedSeeks() *Seeks { return &s.sharedSeeks }
 
 // seeksMax is the least number of queues that a Seeks remembers.
 const seeksMax = 1024
 
 // Seeks has the lowest and the highest offset of each queue that a connection has been told. A new
-// consumer starts at such an offset. A lite pull consumer asks for both ends of a queue before it
-// seeks to an offset in between. The zero value is ready for use.
+// push consumer starts at such an offset. Any other consumer may seek to an offset before the end
+// that it was told. The zero value is ready for use.
 type Seeks struct {
 	mu            sync.Mutex
 	recent, older map[*store.Queue]offsetRange
@@ -104,12 +102,12 @@ func (s *Seeks) find(q *store.Queue) (told offsetRange, isKnown bool) {
 // covers may be called on nil.
 //
 // hot: 0 allocs.
-func (s *Seeks) covers(q *store.Queue, offset message.QueueOffset) bool {
+func (s *Seeks) covers(q *store.Queue, p *Position) bool {
 	if s == nil {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	told, isKnown := s.find(q)
-	return isKnown && told.low <= offset && offset <= told.high
+	return isKnown && p.Offset <= told.high && (!p.IsPush || told.low <= p.Offset)
 }

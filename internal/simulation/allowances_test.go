@@ -86,7 +86,7 @@ var (
 	shorterQueue = allow("shorter queue", "reference/consumer-groups.md",
 		"The broker sends a push or lite pull consumer back to the first new message, or to its first unfinished message")
 	awayForARun = allow("away between two restarts", "reference/consumer-groups.md",
-		"A push consumer that did not pull between two restarts or failovers continues at its group's offset.")
+		"If no member of a group has pulled between two restarts or failovers, its push consumers continue at the group's offset.")
 	corruptCopy = allow("corrupt copy", "internals/storage-formats.md",
 		"the broker delivers that message again, and with it the later ones of its level since the last save.")
 )

@@ -288,7 +288,7 @@ func (c *controlCall) newRequest(code wire.RequestCode, from sender, since time.
 	nc := c.conn.Net
 	seeks := &c.conn.seeks
 	if c.conn.Port == frontend.PortFast {
-		seeks = s.o.Fetch.SharedSeeks()
+		seeks = &s.o.Fetch.VIPSeeks
 	}
 	return &processor.Request{
 		Cmd:       c.cmd,

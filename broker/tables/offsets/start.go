@@ -40,6 +40,13 @@ func (t *Positions) StartsAtFirst(group, topic []byte, id message.QueueID) bool 
 	return !known
 }
 
+// IsUndecided reports whether a group was left to choose its start in a queue, and has yet to
+// commit there.
+func (t *Positions) IsUndecided(group, topic []byte, id message.QueueID) bool {
+	q, known := t.entry(group, topic, id)
+	return known && q.offset < 0
+}
+
 // LeaveUndecided records that a queue had its messages before the group was there, so that
 // StartsAtFirst stays false for it. It changes no offset. If the table is full or on a slave,
 // nothing is recorded and the group gets those messages too.

@@ -197,6 +197,21 @@ func TestConsumerStartsWhereTheVIPPortHasToldIt(t *testing.T) {
 	vip.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, "")
 	sendTagged(b, "n1")
 	ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(pushPull(2, 1)), "code 0 next 3 n1")
+
+	// That excuses no push consumer of a group which has not asked for its start.
+	stale := PullHeader("T", 0, 2, "*")
+	stale.SysFlag, stale.CommitOffset = stale.SysFlag|wire.PullSysFlagCommitOffset, 2
+	ExpectPull(t, b.Connect().Pull(stale), "code 21 next 0")
+}
+
+func TestPullConsumerCommitsAnOffsetBeforeTheEndThatItWasTold(t *testing.T) {
+	t.Parallel()
+	b := Start(t)
+	sendTagged(b, "m1", "m2", "m3")
+	c := b.Connect()
+	c.Request(wire.RequestHeartBeat, []byte(`{"clientID":"a","consumerDataSet":[{"groupName":"G","consumeType":"CONSUME_ACTIVELY"}]}`))
+	c.MustCall(wire.RequestGetMaxOffset, wire.GetMaxOffsetRequestHeader{Topic: "T"}, "")
+	testutil.Equal(t, "the group's offset", commitOneway(c, 2), "2")
 }
 
 func TestMemberFollowsAResetThatWasPushedToIt(t *testing.T) {

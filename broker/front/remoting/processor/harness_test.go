@@ -294,5 +294,4 @@ func (*fixture) AppendFromLoop([]store.Message) (message.PhyOffset, error) {
 	panic("a processor has appended as a loop")
 }
 
-func (*fixture) SharedSeeks() *fetch.Seeks                           { return new(fetch.Seeks) }
 func (*fixture) IsStale(*fetch.Position) (message.QueueOffset, bool) { return 0, false }

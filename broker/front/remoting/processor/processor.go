@@ -142,7 +142,6 @@ type Producer interface {
 // Fetcher is the part of fetch.Service that processors use.
 type Fetcher interface {
 	IsStale(*fetch.Position) (fork message.QueueOffset, isStale bool)
-	SharedSeeks() *fetch.Seeks
 	WakeQueue(topic string, id message.QueueID)
 	MemoryWindow() int64
 }

@@ -159,12 +159,10 @@ func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, q
 		if !ok {
 			return failure(wire.ResponseSystemError, "THe consumer group <"+names.Quote(h.Group)+"> not exist")
 		}
-		q := s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id))
-		target := search.in(q)
+		target := search.in(s.Store.LookupQueue([]byte(h.Topic), message.QueueID(id)))
 		if !h.IsForce {
 			target = min(target, int64(committed))
 		}
-		s.Fetch.SharedSeeks().Note(q, message.QueueOffset(target))
 		table[s.messageQueue(h.Topic, id)] = target
 	}
 	if err := search.err(); err != nil {
@@ -174,6 +172,11 @@ func (s *service) resetByClients(r *Request, h *wire.ResetOffsetRequestHeader, q
 	if len(members) == 0 {
 		return failure(wire.ResponseConsumerNotOnline, fmt.Sprintf(
 			"Consumer not online, so can not reset offset, Group: %s Topic: %s Timestamp: %d", names.Quote(h.Group), h.Topic, h.Timestamp))
+	}
+	// Without this, a member that commits its new offset would look stale.
+	for queue, target := range table {
+		given := offsets.Pull{From: message.QueueOffset(target), Next: message.QueueOffset(target)}
+		s.Pulled.Advance(r.Access.Account(), []byte(h.Group), []byte(h.Topic), message.QueueID(queue.QueueID), given)
 	}
 	header := wire.ResetOffsetRequestHeader{Topic: h.Topic, Group: h.Group, Timestamp: h.Timestamp, IsForce: h.IsForce}
 	for i := range members {
