@@ -550,10 +550,15 @@ func TestFullSlaveLearnsFromItsMasterWhatIsNoLongerOwed(t *testing.T) {
 	runRetention(master)
 	testutil.EventuallyWithin(t, WaitMax, "the slave's deletion", func() bool {
 		master.Store.DeleteExpiredLog()
-		return slave.Store.MinPhy() > 0
+		// Once the slave has room, it soon copies the commit. So its offset is read first.
+		offset := slave.Parts().Offsets.Of("g", "Filler")[0]
+		hasDeleted := slave.Store.MinPhy() > 0
+		if !hasDeleted && offset != 0 {
+			t.Fatalf("the full slave has got the offset %d from the log", offset)
+		}
+		return hasDeleted
 	})
 	testutil.Equal(t, "the old message", slave.Store.Queue("Quiet", 0).First(), 0)
-	testutil.Equal(t, "the slave's copy of the offset", slave.Parts().Offsets.Of("g", "Filler")[0], 0)
 	testutil.Equal(t, "losses", len(slave.Store.Losses().List()), 0)
 	runRetention(slave)
 	testutil.Equal(t, "the messages that count as lost", slave.Stats().Lost, 0)

@@ -42,7 +42,7 @@ func TestMessageThatAFilterSkipsIsNotOwed(t *testing.T) {
 			// file.
 			for _, b := range []*Broker{master, slave} {
 				if b == slave {
-					slave.Restart(slave.Disk)
+					restartWithoutMaster(slave)
 				}
 				fillDisk(b.Disk.(*faultfs.FS), 87)
 				expectMoved(b)
@@ -51,6 +51,15 @@ func TestMessageThatAFilterSkipsIsNotOwed(t *testing.T) {
 			}
 			testutil.Equal(t, "the first message", string(master.Connect().At("Filler", 0, 1).Body), "rare")
 		})
+	}
+}
+
+// restartWithoutMaster leaves a slave alone with a log that is confirmed to its end. The master
+// writes state records at any time, and the slave could not dispatch such a last record.
+func restartWithoutMaster(slave *Broker) {
+	for slave.Restart(slave.Disk); slave.Store.Confirmed() < slave.Store.Wrote(); slave.Restart(slave.Disk) {
+		slave.CatchUp(2, slave.Controller.AssignedMaster, 1, 1)
+		awaitSync(slave)
 	}
 }
 
