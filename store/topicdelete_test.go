@@ -244,8 +244,19 @@ func TestCrashAfterADeletionNeedsNoFullScan(t *testing.T) {
 	s.abandon()
 
 	s = openTest(t, fsys, set)
-	defer s.abandon()
+	defer func() { s.abandon() }()
 	testutil.Equal(t, "whether the start has scanned the whole log", s.Recovery().FullScan, false)
 	mustDispatch(t, s, s.Recovery().RedispatchFrom)
 	expectBodies(t, s, "T", "new0", "new1")
+
+	// A slave deletes at the master's offset, which can be before the end in its state file.
+	at := s.Wrote()
+	sendAll(t, s, "Other", "later", 1, true)
+	closeTest(t, s, true)
+	s = openTest(t, fsys, set)
+	testutil.Must(t, s.DeleteTopicBefore("T", at))
+	fsys = fsys.Kill()
+	s.abandon()
+	s = openTest(t, fsys, set)
+	testutil.Equal(t, "whether the start of a slave has scanned the whole log", s.Recovery().FullScan, false)
 }

@@ -256,6 +256,21 @@ func TestReceiverThatIsSlowToConnectAfterARestartMissesNothing(t *testing.T) {
 	})
 }
 
+func TestPopKeepsAMessageForAMemberWhoseConnectionHasBroken(t *testing.T) {
+	t.Parallel()
+	b := Start(t, WithGRPC())
+	b.AddTopic("T", "", 1)
+	stays := joinWithTags(b, "stays", 1, "p")
+	joinWithTags(b, "breaks", 1, "r").Close()
+	testutil.Eventually(t, "the end of the connection", func() bool {
+		members := stays.MustCall(wire.RequestGetConsumerListByGroup, wire.ConsumerGroupRequestHeader{ConsumerGroup: "G"}, "")
+		return !strings.Contains(string(members.Body), "breaks")
+	})
+	sendTagged(b, "r1", "x1", "p1")
+	b.DialGRPC("paid").ExpectIDs(receiveOfTags("p"), "p1#1")
+	b.DialGRPC("refund").ExpectIDs(receiveOfTags("*"), "r1#1")
+}
+
 func TestMessageThatAClientWouldDropOrMistakeReachesItsMember(t *testing.T) {
 	t.Parallel()
 	for name, send := range map[string]func(b *Broker, old *Client){

@@ -249,3 +249,15 @@ func TestEachBroadcastingMemberIsSentBack(t *testing.T) {
 		ExpectPull(t, join("second").Pull(pushPull(3, 1)), "code 19 next 3")
 	})
 }
+
+func TestMemberMayHaveReadOnAtASlave(t *testing.T) {
+	t.Parallel()
+	for setting, want := range map[string]string{"slaveReadEnable=true": "code 0 next 3 m3", "slaveReadEnable=false": "code 21 next 0"} {
+		b := Start(t, With(setting))
+		sendTagged(b, "m1", "m2", "m3")
+		first := committingPull(0, 0)
+		first.MaxMsgNums = 1
+		joinWithTags(b, "a", 1, "*").Pull(first)
+		ExpectPull(t, joinWithTags(b, "a", 1, "*").Pull(committingPull(2, 2)), want)
+	}
+}
