@@ -120,12 +120,14 @@ func recovery(usual, after []SeriesPoint) *float64 {
 	const slack = 20 * time.Millisecond
 	var p99s, backlogs []float64
 	for _, p := range usual {
-		p99s = append(p99s, float64(p.P99Ns))
+		if p.P99Ns > 0 {
+			p99s = append(p99s, float64(p.P99Ns))
+		}
 		backlogs = append(backlogs, float64(p.Backlog))
 	}
 	for seconds, p := range after {
 		isWorking := p.Acked > 0 || p.Offered == 0
-		isQuick := float64(p.P99Ns) <= 2*Median(p99s)+float64(slack)
+		isQuick := p99s == nil || float64(p.P99Ns) <= 2*Median(p99s)+float64(slack)
 		hasCaughtUp := float64(p.Backlog) <= 2*Median(backlogs)+float64(p.Received)*slack.Seconds()
 		if isWorking && isQuick && hasCaughtUp {
 			return new(float64(seconds))

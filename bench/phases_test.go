@@ -34,6 +34,20 @@ func TestRecoveryLastsUntilLatencyAndBacklogAreAsBefore(t *testing.T) {
 	}
 }
 
+func TestStreamThatWasIdleBeforeABurstRecovers(t *testing.T) {
+	well := SeriesPoint{Offered: 1000, Acked: 1000, Received: 1000, P99Ns: 50e6}
+	testutil.Equal(t, "the recovery", recovery([]SeriesPoint{{}, {}}, []SeriesPoint{well}), new(0.0))
+}
+
+func TestWorkloadFailsWithItsStreamsAndNamesTheLimit(t *testing.T) {
+	reports := []*Report{{Rate: 10}, {Rate: 5, Failures: []string{"a loss"}},
+		{Failures: []string{"target missed"}, hasMissedRate: true, lagFailure: "late"}}
+	w := workloadReportOf("shop", []Options{{Mode: "a"}, {Mode: "b"}, {Mode: "c"}}, reports)
+	testutil.Equal(t, "the failures", (&workloadRuns{Rounds: []*WorkloadReport{w}}).failures(), []string{"stream b: a loss",
+		"stream c: the generator was the limit: it has sent its requests late, because it had to wait for a core; " +
+			"run it on a machine of its own", "stream c: target missed"})
+}
+
 func TestListenerProcessesAQueueOfAnOrderedStreamInTurn(t *testing.T) {
 	for kind, want := range map[workload.Kind]int64{workload.Normal: 10, workload.Ordered: 200} {
 		w := &worker{run: &run{opts: Options{Protocol: ProtocolPull, Kind: kind, Processing: 10}}}

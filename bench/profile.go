@@ -19,8 +19,12 @@ func (rep *Report) stageTable() table.Writer {
 	p, cpu := rep.Profile, cmp.Or(rep.BrokerCPU, &BrokerCPU{})
 	t := newTable("stage, with its system calls", "share", "cores", "per message", "to lower it")
 	for _, s := range p.Stages {
+		hint := s.Hint
+		if time.Duration(s.Share*float64(p.Sampled)) < costMin {
+			hint = "(few samples)"
+		}
 		t.AppendRow(table.Row{s.Name, fmt.Sprintf("%.1f %%", 100*s.Share), fmt.Sprintf("%.3f", s.Share*cpu.Cores),
-			shortCPU(s.Share * cpu.PerMessageNs), s.Hint})
+			shortCPU(s.Share * cpu.PerMessageNs), hint})
 	}
 	if p.Used > 0 {
 		t.SetCaption("The samples add up to %s, which is %s of the CPU time that the kernel has counted.", short(int64(p.Sampled)),
@@ -37,7 +41,7 @@ func (rep *Report) costTable() table.Writer {
 	t := newTable("top costs in "+short(int64(rep.Profile.Sampled))+" of broker CPU", "called from", "share", "per message")
 	for _, c := range rep.Profile.Top {
 		if time.Duration(c.Share*float64(rep.Profile.Sampled)).Round(time.Millisecond) < costMin {
-			t.AppendRow(table.Row{"(others have too few samples; raise --rate or --duration)", "", "", ""})
+			t.AppendRow(table.Row{"(others have too few samples; raise the load or --duration)", "", "", ""})
 			break
 		}
 		each := shortCPU(c.Share * rep.cpuPerMessage())
@@ -100,7 +104,9 @@ func (p *liveProfile) measure(ctx context.Context, o *Options) error {
 	}
 	profiles.begin(ctx, 0, p.Seconds)
 	p.Profile, err = profiles.wait()
-	if err != nil {
+	if ctx.Err() != nil {
+		return errInterrupted
+	} else if err != nil {
 		return err
 	}
 	after, err := describeBroker(o)

@@ -335,7 +335,7 @@ func (rep *Report) validate(r *run) {
 			short(rep.GeneratorLag.P99Ns), short(rep.Service.P99Ns))
 		if main, _ := rep.MainLatency(); rep.GeneratorLag.P99Ns > int64(lateGeneratorBad) && rep.GeneratorLag.P99Ns*2 > main.P99Ns {
 			fail("generator lag (p99 %s) dominates the measured latencies: this command has sent its requests late, so the latencies "+
-				"say little about the broker; use an idle machine, or lower --rate", short(rep.GeneratorLag.P99Ns))
+				"say little about the broker; use an idle machine, or a lower rate", short(rep.GeneratorLag.P99Ns))
 			rep.lagFailure = rep.Failures[len(rep.Failures)-1]
 		}
 	}

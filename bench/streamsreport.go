@@ -127,6 +127,14 @@ func (w *WorkloadReport) results() (all statements) {
 	return all
 }
 
+// rateText keeps the fraction of a rare stream's rate.
+func rateText(rate float64) string {
+	if rate < 10 {
+		return digits3(rate)
+	}
+	return grouped(int64(rate))
+}
+
 // shortAt formats a percentile of a distribution, which may be nil or empty.
 func shortAt(l *Latency, at func(*Latency) int64) string {
 	if l == nil || l.Count == 0 {
@@ -151,7 +159,7 @@ func (w *WorkloadReport) streamTable() table.Writer {
 			reordered += g.Reordered
 		}
 		got := consumed.Delivery
-		t.AppendRow(table.Row{s.Name, s.Kind, s.Conditions.Protocol, grouped(int64(s.Rate)), shortAt(sent, p50), shortAt(sent, p99),
+		t.AppendRow(table.Row{s.Name, s.Kind, s.Conditions.Protocol, rateText(s.Rate), shortAt(sent, p50), shortAt(sent, p99),
 			shortAt(got, p50), shortAt(got, p99), shortAt(got, longest), lost, repeated, reordered})
 	}
 	rightAlign(t, 4, 12)
@@ -162,7 +170,7 @@ func (w *WorkloadReport) phaseTable() table.Writer {
 	t := newTable("stream", "phase", "at second", "messages/s", "send p99", "delivery p50", "p99", "largest backlog", "recovery")
 	for _, s := range w.Streams {
 		for _, p := range s.Phases {
-			t.AppendRow(table.Row{s.Name, p.Name, p.Second, grouped(int64(p.Rate)), shortAt(p.Response, p99), shortAt(p.Delivery, p50),
+			t.AppendRow(table.Row{s.Name, p.Name, p.Second, rateText(p.Rate), shortAt(p.Response, p99), shortAt(p.Delivery, p50),
 				shortAt(p.Delivery, p99), grouped(p.BacklogMax), p.describeRecovery()})
 		}
 	}

@@ -51,7 +51,7 @@ var stages = []*Stage{
 	{"monitoring", "includes this profile", "runtime/pprof. net/http. /perf. /broker/monitor. /internal/stalls. /node/console."},
 }
 
-var other = &Stage{Name: "other", Hint: "see the flame graph"}
+var other = &Stage{Name: "other", Hint: "see the flame graph, which --profile DIR writes"}
 
 // stageOfFunction returns nil for a function that is not listed.
 func stageOfFunction(name string) *Stage {

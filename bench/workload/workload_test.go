@@ -66,6 +66,7 @@ func TestMistakeGetsItsLineAndTheFormThatWorks(t *testing.T) {
 		stream + "    size: 1KB":                `line 4: size: expected a whole number from 32 to 4194304, not "1KB"`,
 		stream + "    sizes:\n      8: 1":       "line 5: sizes: expected a whole number from 32",
 		stream + "    processing: 5":            "line 4: processing: expected a time with its unit, such as 500ms",
+		stream + "    topic: a b":               "line 4: topic: expected 1 to 120 letters",
 		stream + "    kind: fifo":               "line 4: kind: expected one of normal, ordered, delayed, transactional",
 		stream + "    kind: delayed":            `line 2: the delayed stream has no delay; add a line such as "delay: 5s"`,
 		stream + "    delay: 5s":                `line 4: delay needs "kind: delayed"`,
