@@ -98,7 +98,7 @@ func runPlan(t *testing.T, f *fakeBroker, flags string, wantCode int) (c capacit
 // The fake broker reports 300 bytes and fakeCPUNs for each message. The last message is due 0.9 s
 // before the end, so that a slow machine still reaches the rate.
 func TestPlanCalculatesFromItsMeasurements(t *testing.T) {
-	c, output := runPlan(t, startFakeBroker(t, nil), "--rate 1 --duration 1s --disk 1e6 --plan-rate 0.5 --lag 100s", exit.OK)
+	c, output := runPlan(t, startFakeBroker(t, nil), "--rate 1 --duration 1s --disk 1e6 --plan-rate 0.5 --lag 100s", exit.Failed)
 	k := c.Calculated
 	if want := fakeCPUNs / 1e9; *c.Cores < want/2 || *c.Cores > 1.01*want { // the broker may be read late
 		t.Errorf("got %g cores, want %g", *c.Cores, want)
@@ -109,7 +109,8 @@ func TestPlanCalculatesFromItsMeasurements(t *testing.T) {
 	testutil.Equal(t, "disk per day", k.DiskPerDay, 383*43_200)
 	testutil.Equal(t, "page cache", k.PageCacheBytes, 38_300)
 	testutil.Equal(t, "the disk for three days", k.NeedsDiskBytes, 383*43_200*4)
-	testutil.Contains(t, "the output", output, "measured at 1 messages/s", "calculated", "runs out first on this broker: disk space")
+	testutil.Contains(t, "the output", output, "measured at 1 messages/s", "calculated", "runs out first on this broker: disk space",
+		"does not fit: it needs 6618 % of the disk space")
 }
 
 func TestPlanExtrapolatesNothingFromAMissedRate(t *testing.T) {

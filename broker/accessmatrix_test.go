@@ -56,6 +56,9 @@ func TestRemotingAccessMatrix(t *testing.T) {
 			if row.Code == wire.RequestRedeliver { // it changes the group, and only reads the topic
 				onTopic = "Get"
 			}
+			if row.Code == wire.RequestRestoreTopic { // it stores messages in place of the producers
+				onTopic += ",Pub"
+			}
 			b.AddUser("allowed", "Allow Topic:T "+onTopic, "Allow Group:G "+needed[0], "Allow Cluster:DefaultCluster "+needed[0]).Close()
 			b.AddUser("others", "Allow * "+strings.Join(others, ",")).Close()
 		}
@@ -64,12 +67,13 @@ func TestRemotingAccessMatrix(t *testing.T) {
 		if row.Code == wire.RequestUpdateAndGetGroupForbidden || row.Code == wire.RequestSetMessageRequestMode {
 			namesT = false // they change only a setting of the group
 		}
+		onlyCluster := cluster && row.Code != wire.RequestRestoreTopic
 		for _, user := range []struct {
 			name, password string
 			denied         bool
 		}{
 			{"", "", true}, {"root", "wrong", true}, {"unknown", "", true}, {"none", "", !anyUser}, {"others", "", !anyUser},
-			{"notT", "", namesT && !cluster}, {"notG", "", namesG && !cluster}, {"notCluster", "", cluster},
+			{"notT", "", namesT && !onlyCluster}, {"notG", "", namesG && !onlyCluster}, {"notCluster", "", cluster},
 			{"allowed", "", false}, {"root", "", false},
 		} {
 			addr := b.Addr
