@@ -3,8 +3,11 @@
 package tools
 
 import (
+	"encoding/json"
 	"fmt"
 	"net"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,8 +19,7 @@ import (
 	"peregrine/wire"
 )
 
-// Apache's proxy creates no group, and its name server keeps the route of a deleted topic.
-func TestBenchLeavesNothingOnApache(t *testing.T) {
+func startApacheWithProxy(t *testing.T) *interop.Apache {
 	interop.PeregrineOnly(t)
 	t.Parallel()
 	classPath := interop.Need(t, "proxy", func() (string, error) { return interop.Tools.ProxyClassPath(interop.ApacheVersion) })
@@ -33,7 +35,39 @@ func TestBenchLeavesNothingOnApache(t *testing.T) {
 		}
 		return conn.Close()
 	}))
+	return a
+}
 
+func TestBenchDrivesApacheWithEachKindOfStream(t *testing.T) {
+	a := startApacheWithProxy(t)
+	content := "warmup: 0s\nduration: 3s\nstreams:\n"
+	for _, protocol := range []string{"pull", "pop", "grpc"} {
+		for _, kind := range []string{"normal", "ordered", "delayed, delay: 2s", "transactional"} {
+			content += fmt.Sprintf("- {name: %.4s-%s, protocol: %[2]s, kind: %[1]s, rate: 10, queues: 2, consumers: 2, producers: 2}\n",
+				kind, protocol)
+		}
+	}
+	file := filepath.Join(t.TempDir(), "all.yaml")
+	interop.Must(t, os.WriteFile(file, []byte(content), 0o600))
+	var out, notes strings.Builder
+	// A cold JVM misses the rate, so the exit code says nothing here.
+	exit.Run(bench.Command(), []string{"run", file, "--json", "--keep", "--drain", "1m", "-n", a.NameServer(), "--grpc", a.GRPCAddr()},
+		&out, &notes)
+	var result struct{ Rounds []bench.WorkloadReport }
+	if err := json.Unmarshal([]byte(out.String()), &result); err != nil {
+		t.Fatalf("%v\n%s%s", err, &notes, &out)
+	}
+	for _, s := range result.Rounds[0].Streams {
+		got := s.Consume.Groups[0]
+		if got.Received != s.Offered || got.Received == 0 || got.Corrupt > 0 || s.Errors != nil {
+			t.Errorf("%s: %+v of %d messages, errors %v", s.Name, got, s.Offered, s.Errors)
+		}
+	}
+}
+
+// Apache's proxy creates no group, and its name server keeps the route of a deleted topic.
+func TestBenchLeavesNothingOnApache(t *testing.T) {
+	a := startApacheWithProxy(t)
 	e2e := "e2e --rate 0 --warmup 0s -n " + a.NameServer()
 	grpc := e2e + " --grpc " + a.GRPCAddr()
 	for _, load := range []string{grpc, grpc, e2e + " --protocol pop", e2e} { // the second run meets the route that the proxy has cached
