@@ -35,7 +35,7 @@ var stages = []*Stage{
 	{"sync", "use a disk that syncs faster, or ASYNC_FLUSH", "/flush. " + commitLog + "Sync " + commitLog + "StartSync " +
 		commitLog + "PollSync " + commitLog + "WriteBack"},
 	{"append", "send smaller messages, or compress them", "/broker/produce. /broker/idempotence. /store.(*Store).Append " +
-		commitLog + "Append /store/commitlog.(*prewriter) /store/commitlog.(*allocator)"},
+		commitLog + "Append /store/commitlog.(*prewriter) /store/commitlog.(*prefaulter) /store/commitlog.(*allocator)"},
 	{"index", "use fewer keys, or set messageIndexEnable=false", "/store/index. /dispatch.(*Indexer)"},
 	{"queues", "use fewer queues", "/dispatch. /store/consumequeue.(*Table).Flush /store/consumequeue.(*flushPass)"},
 	{"delivery", "pull more messages at once; POP costs more than pulls", "/broker/fetch. /broker/pop. /broker/longpoll. /broker/lite. " +
