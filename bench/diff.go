@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -76,6 +77,7 @@ func (r *savedResult) describe(side string, all *statements) {
 	for i, round := range r.Rounds {
 		if len(round.Failures) > 0 {
 			all.add("warning: run %d of %s has failed: %s", i+1, r.file, round.Failures[0])
+			break
 		}
 	}
 }
@@ -89,6 +91,9 @@ type Change struct {
 	// Slowdown is the share by which a time has grown, or by which the time for each message of a
 	// rate has grown. It is negative for an improvement.
 	Slowdown float64 `json:"slowdown"`
+	// Jitter is, for a latency, the p99 of the time by which the machine has delayed the generator
+	// itself. The machine has delayed the broker too, so a smaller change says nothing.
+	Jitter float64 `json:"jitter,omitempty"`
 }
 
 func isRate(figure string) bool { return strings.Contains(figure, "messages/s") }
@@ -96,7 +101,7 @@ func isRate(figure string) bool { return strings.Contains(figure, "messages/s") 
 // isCompared leaves out the figures of the generator, and the tails that a few messages decide.
 func isCompared(figure string) bool {
 	isLatency := strings.HasSuffix(figure, " p50") || strings.HasSuffix(figure, " p99")
-	return isRate(figure) || figure == cpuFigure || (isLatency && !strings.HasPrefix(figure, "generator"))
+	return isRate(figure) || figure == cpuFigure || (isLatency && !strings.Contains(figure, "generator lag"))
 }
 
 // changesOf compares the figures that both results have.
@@ -115,15 +120,29 @@ func changesOf(before, after []Spread) (all []Change) {
 		if isRate(c.Name) {
 			c.Slowdown = c.Before/max(c.After, 1) - 1
 		}
+		if !isRate(c.Name) && c.Name != cpuFigure {
+			c.Jitter = max(jitterOf(before), jitterOf(after))
+		}
 		all = append(all, c)
 	}
 	return all
+}
+
+func jitterOf(figures []Spread) (ns float64) {
+	for _, f := range figures {
+		if strings.HasSuffix(f.Name, jitterFigure) {
+			ns = max(ns, Median(f.Values))
+		}
+	}
+	return ns
 }
 
 func (c Change) verdict(threshold float64) string {
 	switch {
 	case c.P >= alpha:
 		return "within the noise"
+	case math.Abs(c.After-c.Before) < c.Jitter:
+		return "within the machine's jitter"
 	case c.Slowdown > threshold:
 		return regression
 	case c.Slowdown > 0:

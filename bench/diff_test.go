@@ -50,3 +50,16 @@ func TestDiffFailsOnlyForASlowdownBeyondNoiseAndThreshold(t *testing.T) {
 		}
 	}
 }
+
+func TestLatencyWithinTheMachinesJitterIsNoRegression(t *testing.T) {
+	figures := func(p99, jitter float64) []Spread {
+		return []Spread{{Name: "a: delivery p99", Values: []float64{p99, p99 + 1, p99 + 2, p99 + 3, p99 + 4}},
+			{Name: "a: " + jitterFigure, Values: []float64{jitter}}}
+	}
+	for jitter, want := range map[float64]string{10: regression, 600: "within the machine's jitter"} {
+		changes := changesOf(figures(1000, 10), figures(1500, jitter))
+		if len(changes) != 1 || changes[0].verdict(0.2) != want {
+			t.Errorf("with a jitter of %v: %+v, want %s", jitter, changes, want)
+		}
+	}
+}

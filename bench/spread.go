@@ -10,7 +10,10 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 )
 
-const cpuFigure = "broker CPU per message"
+const (
+	cpuFigure    = "broker CPU per message"
+	jitterFigure = "generator lag p99"
+)
 
 // figures returns the metrics by which runs are compared, as far as this run has them. Each Spread
 // has a single value.

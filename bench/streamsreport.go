@@ -96,7 +96,9 @@ func (w *WorkloadReport) figures() (all []Spread) {
 	}
 	for _, s := range w.Streams {
 		for _, f := range s.figures() {
-			if !strings.Contains(f.Name, "generator") && !strings.HasPrefix(f.Name, "service") {
+			isOfGenerator := strings.Contains(f.Name, "generator") && f.Name != jitterFigure
+			repeatsResponse := strings.HasPrefix(f.Name, "service") && s.Response != nil
+			if !isOfGenerator && !repeatsResponse {
 				f.Name = s.Name + ": " + f.Name
 				all = append(all, f)
 			}
