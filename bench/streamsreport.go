@@ -151,7 +151,7 @@ func longest(l *Latency) int64 { return l.MaxNs }
 
 func (w *WorkloadReport) streamTable() table.Writer {
 	t := newTable("stream", "kind", "protocol", "messages/s", "send p50", "p99", "delivery p50", "p99", "max", "missing", "repeated",
-		"out of order")
+		"reordered")
 	for _, s := range w.Streams {
 		consumed, sent := cmp.Or(s.Consume, &ConsumeResult{}), cmp.Or(s.Response, s.Service)
 		var lost, repeated, reordered uint64

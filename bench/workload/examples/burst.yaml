@@ -1,4 +1,5 @@
 # A market opens. The orders rise to ten times their usual rate, while the quotes stay as they are.
+# The listeners can process only 8,000 orders a second, so a backlog builds up with any broker.
 name: a burst at the opening
 streams:
   - name: orders
