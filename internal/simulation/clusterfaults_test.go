@@ -51,7 +51,9 @@ func (s *simulation) beginTrouble(planned bool) {
 }
 
 // failover is the fault of a master that is replaced. Pops and acks do not wait for the slaves.
-func failover() fault { return fault{crash: true, undoesAfter: time.Now().Add(-time.Second)} }
+func failover() fault {
+	return fault{crash: true, newMasters: 1, undoesAfter: time.Now().Add(-time.Second)}
+}
 
 func (s *simulation) markTroubled(planned bool) {
 	c := s.cluster

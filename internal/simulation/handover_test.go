@@ -27,7 +27,7 @@ func (s *simulation) beginHandover() {
 	s.markTroubled(true)
 	s.cluster.seamless = s.cluster.planned && !s.conditions().tierMayFail // a store that reopens reads the tier
 	if s.cluster.seamless {
-		s.history.disturb(fault{handover: true})
+		s.history.disturb(fault{handover: true, newMasters: 1})
 	} else {
 		s.history.disturb(failover())
 	}

@@ -54,10 +54,10 @@ func (i interval) endedBefore(moment time.Time) bool {
 // fault is a time during which the brokers need not serve.
 type fault struct {
 	interval
-	crash    bool // a process may have ended in the middle of its work
-	handover bool // a master has given up its role as planned
-	failsIO  bool // so even a clean stop may not save everything
-	events   int  // how many stops, crashes and the like have become this fault
+	crash      bool // a process may have ended in the middle of its work
+	handover   bool // a master has given up its role as planned
+	failsIO    bool // so even a clean stop may not save everything
+	newMasters int  // how often a broker may have become the master during this fault
 	// Sends that were acknowledged after losesAfter may be gone, and so may the pops and acks after
 	// undoesAfter. Each is zero if nothing is.
 	losesAfter, undoesAfter time.Time
@@ -79,7 +79,7 @@ func (h *history) disturb(f fault) {
 	present := h.faults[len(h.faults)-1]
 	present.crash = present.crash || f.crash
 	present.handover = present.handover || f.handover
-	present.events++
+	present.newMasters += f.newMasters
 	present.failsIO = present.failsIO || f.failsIO
 	present.savedBeforeBlackout = earliestSet(present.savedBeforeBlackout, f.savedBeforeBlackout)
 	present.losesAfter = earliestSet(present.losesAfter, f.losesAfter)

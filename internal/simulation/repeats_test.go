@@ -120,6 +120,10 @@ func (p *puller) checkAdvance(pull interval, records []record, next int64) {
 	}
 	if reason := p.mayLookStale(); reason != nil {
 		p.allowed[reason.name]++
+		if reason == awayForARun { // it continues at the group's offset, and not further back
+			p.offset = next
+			p.checkStart(pull)
+		}
 		return
 	}
 	q := p.queueHistory()
@@ -145,13 +149,13 @@ func (p *puller) mayLookStale() *allowance {
 		return shorterQueue
 	}
 	// The broker saves a pull after a while, like a commit.
-	events := 0
+	newMasters := 0
 	for _, f := range p.faults {
 		if !f.endedBefore(valid.Add(-saveTime)) {
-			events += f.events
+			newMasters += f.newMasters
 		}
 	}
-	if events > 1 {
+	if newMasters > 1 {
 		return awayForARun
 	}
 	return nil

@@ -527,7 +527,9 @@ func (s *simulation) down(how ending) {
 	if how == powerCut && p.store != nil {
 		s.noteDeletions(int64(p.store.MinPhy()))
 	}
-	s.history.disturb(s.faultOf(how))
+	ending := s.faultOf(how)
+	ending.newMasters = 1
+	s.history.disturb(ending)
 	s.ended(how, s.conditions())
 
 	if err := p.fatal.Load(); err != nil && !s.syncFails {
