@@ -84,7 +84,10 @@ func (r *topicRestore) check(ctx context.Context, p *restorePart) error {
 	if p.progress.IsOpen {
 		return nil
 	}
-	return cmp.Or(r.expectLastDeletion(p), r.expectSameKind(ctx, p))
+	if err := r.expectLastDeletion(p); err != nil {
+		return err
+	}
+	return r.expectSameKind(ctx, p)
 }
 
 // expectLastDeletion fails if the backup lacks the deletion that the user most likely means.

@@ -1,7 +1,6 @@
 package commands
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,7 +160,10 @@ func (r *topicRestore) plan(ctx context.Context, scratch string) error {
 		return fmt.Errorf("no broker had topic %s then; pass --until with a time at which it existed", r.topic)
 	}
 	r.out.Table("BROKER", "AS OF", "MESSAGES", "TIMERS", "TRANSACTIONS", "RETRIES", "SIZE", "GROUPS")
-	return cmp.Or(r.forEachPart(ctx, r.describe), r.forEachPart(ctx, r.check))
+	if err := r.forEachPart(ctx, r.describe); err != nil {
+		return err
+	}
+	return r.forEachPart(ctx, r.check)
 }
 
 // chooseBrokers fails if a broker name of the backup is missing, since its share would be too.

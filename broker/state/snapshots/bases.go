@@ -185,7 +185,10 @@ func (s *baseWriter) add(ctx context.Context, bytesMax int64) error {
 	// Only the owner may read the file, because it has passwords. Its name is known only at the
 	// end.
 	unnamed := s.basePath("new")
-	err = cmp.Or(files.FS.MkdirAll(s.basePath(""), sysio.DirMode), sysio.Replace(files.FS, unnamed, 0o600, write))
+	err = files.FS.MkdirAll(s.basePath(""), sysio.DirMode)
+	if err == nil {
+		err = sysio.Replace(files.FS, unnamed, 0o600, write)
+	}
 	b.bytes = limited.bytes
 	s.nextAt = s.Store.Wrote() + message.PhyOffset(b.bytes*baseLogFactor)
 	if err != nil {
