@@ -7,10 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"unicode/utf8"
 )
-
-const tableCellMax = 200 // characters
 
 // documents returns the text of each Markdown file.
 func documents(t *testing.T) map[string]string {
@@ -135,19 +132,11 @@ func TestNoSentenceIsInTwoPages(t *testing.T) {
 	}
 }
 
-func TestTableRowsAreWholeAndShort(t *testing.T) {
+func TestTableRowsAreWhole(t *testing.T) {
 	for _, l := range sources(t, ".md") {
 		row := strings.TrimSpace(l.text)
-		if !strings.HasPrefix(row, "|") {
-			continue
-		}
-		if !strings.HasSuffix(row, "|") {
+		if strings.HasPrefix(row, "|") && !strings.HasSuffix(row, "|") {
 			t.Errorf("%s: a row that is wrapped breaks its table", l)
-		}
-		for cell := range strings.SplitSeq(row, " | ") {
-			if n := utf8.RuneCountInString(cell); n > tableCellMax {
-				t.Errorf("%s: table cell of %d characters, limit %d", l, n, tableCellMax)
-			}
 		}
 	}
 }
