@@ -58,7 +58,7 @@ func (r *run) beginCapture(ctx context.Context, rep *Report) (*capture, error) {
 	} else if err != nil {
 		return nil, err
 	}
-	c.begin(ctx, o.Warmup, max(1, min(int(cmp.Or(o.profileFor, o.Duration).Seconds()), profileSecondsMax)))
+	c.begin(ctx, o.Warmup, max(1, min(int(o.Duration.Seconds()), profileSecondsMax)))
 	return c, nil
 }
 

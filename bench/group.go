@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -274,13 +273,10 @@ func (w *worker) arriveFromRun(c *conn, queue int, s stamp, now int64) (isFirst 
 	}
 	w.owed--
 	w.lastArrivalNs = now
-	if s.intendedNs >= r.warmNs && !c.consumer.group.lags && !r.isDelayed(s.stream) {
+	if r.measures(s.intendedNs) && !c.consumer.group.lags && !r.isDelayed(s.stream) {
 		dueNs := s.intendedNs + int64(r.opts.Delay)
 		w.cur.record(w.cur.delivery, now-dueNs)
 		w.slow.add(span{dueNs, now})
-		if log := r.opts.deliveries; log != nil {
-			log.add(r.timeOf(s.intendedNs), time.Duration(now-s.intendedNs))
-		}
 	}
 	return true
 }

@@ -64,15 +64,7 @@ var modes = []mode{
 		}},
 }
 
-// The help texts of the flags that `bench neighbours` has too.
-const (
-	protocolUsage = "the clients: pull or pop for Remoting with that kind of consumer, or grpc for the SDKs of RocketMQ 5"
-	grpcUsage     = "gRPC port of the broker or its proxy, host:port; implies --protocol grpc (default: the broker's own port, or 8081)"
-	tagsUsage     = "TAGS of every message; may be empty; " + amountPlaceholder + " stands for 00 to 99 in turn"
-	filterUsage   = `consume only these tags, as in "Tag00 || Tag01" with --tags Tag##, or what matches an SQL92 expression, ` +
-		`as in "amount < 50"; the messages then have the property amount, from 0 to 99`
-	profileHTTPUsage = "address that serves the broker's /debug/pprof/; a local broker is asked for it"
-)
+const profileHTTPUsage = "address that serves the broker's /debug/pprof/; a local broker is asked for it"
 
 // adaptDefaults changes the options whose flags were not given, and whose defaults do not suit the
 // given flags.
@@ -101,11 +93,13 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 	fs.StringVar(&o.Addr, "addr", o.Addr, "the broker to measure, host:port")
 	fs.StringVarP(&o.Namesrv,
 		"namesrv", "n", "", "look up the topic's brokers at these name servers (host:port;host:port) instead of using --addr")
-	fs.StringVar(&o.Protocol, "protocol", o.Protocol, protocolUsage)
-	fs.StringVar(&o.GRPCAddr, "grpc", "", grpcUsage)
+	fs.StringVar(&o.Protocol, "protocol", o.Protocol,
+		"the clients: pull or pop for Remoting with that kind of consumer, or grpc for the SDKs of RocketMQ 5")
+	fs.StringVar(&o.GRPCAddr, "grpc", "",
+		"gRPC port of the broker or its proxy, host:port; implies --protocol grpc (default: the broker's own port, or 8081)")
 	fs.BoolVar(&o.GRPCTLS, "grpc-tls", o.GRPCTLS, "use TLS for gRPC and accept any certificate, as the SDKs for Java and Go do by default")
 	fs.IntVar(&o.Topics, "topics", o.Topics, "number of topics; several topics are named like --topic, with -0, -1 and so on appended")
-	fs.StringVar(&o.Tags, "tags", o.Tags, tagsUsage)
+	fs.StringVar(&o.Tags, "tags", o.Tags, "TAGS of every message; may be empty; "+amountPlaceholder+" stands for 00 to 99 in turn")
 	fs.StringVar(&o.Topic, "topic", o.Topic, "topic; if its name starts with "+DefaultTopic+" it is created with --queues queues")
 	fs.BoolVar(&o.keep, "keep", false, keepUsage)
 	fs.IntVar(&o.Queues, "queues", o.Queues, "number of each topic's queues that the benchmark uses")
@@ -131,7 +125,8 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 	}
 	if m.consumes {
 		fs.IntVar(&o.Groups, "groups", o.Groups, "consumer groups; each receives every message of every topic")
-		fs.StringVar(&o.Filter, "filter", "", filterUsage)
+		fs.StringVar(&o.Filter, "filter", "", `consume only these tags, as in "Tag00 || Tag01" with --tags Tag##, or what matches an `+
+			`SQL92 expression, as in "amount < 50"; the messages then have the property amount, from 0 to 99`)
 		fs.IntVar(&o.PullConnections, "pull-connections", o.PullConnections, "connections per consumer group")
 		fs.IntVar(&o.PullBatch, "pull-batch", o.PullBatch, "maximum messages per pull, pop or receive")
 		fs.IntVar(&o.Backlog, "backlog", o.Backlog, "messages required in the topic before the run; any shortfall is sent first"+

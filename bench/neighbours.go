@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
-	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"time"
@@ -16,38 +14,81 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/wire"
 	"peregrine/wire/client"
 )
 
-// Limits of the flags of `bench neighbours`. The first two bound a deliveryLog.
+// `bench neighbours` is a series of workloads. Each workload has up to three streams: a small
+// application, the same application on a control, and a neighbour that loads the broker.
+
 const (
-	applicationRateMax   = 20_000
-	neighbourDurationMax = 5 * time.Minute
-	neighbourMiBMin      = 16
-	neighbourMiBMax      = 1 << 18
+	// The default rates of the application. A message by gRPC costs the broker several times as much.
+	applicationRate     = 2000
+	applicationGRPCRate = 500
+
+	neighbourMiBMin = 16
+	neighbourMiBMax = 1 << 18
+	// recordOverheadMax covers what a stored record has besides its body and its topic.
+	recordOverheadMax = 256
+	handshakeGap      = 5 * time.Millisecond
 )
 
-// uncollectedBytesMax is the memory at which garbage is collected even during a run.
-const uncollectedBytesMax = 1 << 30
+// Neighbour is a load that shares a broker with the small application of `bench neighbours`.
+type Neighbour struct {
+	Name, Title string
 
-// neighboursOptions holds the flags of `bench neighbours`, and what its runs have created.
-type neighboursOptions struct {
-	addr, grpc              string
-	control, controlGRPC    string
-	security                client.Security
-	protocol, filter, tags  string
-	topic, group            string
-	topics, groups          int
-	profileDir, profileHTTP string
-	only                    []string
-	rate, rounds, maxMiB    int
-	warmup, duration        time.Duration
-	pid                     int
-	commitLog               string
-	keep                    bool
+	stream     func(*Options) // describes its stream; nil if it has no topic
+	handshakes bool
+}
 
-	cleanups []*cleanup
+// Neighbours lists the neighbours in the order in which they run. It must not be modified.
+var Neighbours = []*Neighbour{
+	{Name: "none", Title: "no neighbour"},
+	{Name: "memory", Title: "a backlog read from memory", stream: reads(consumeRepeatedly, 100_000)},
+	{Name: coldNeighbour, Title: "a backlog read from disk", stream: reads(consumeOnce, 1_000_000)},
+	{Name: "large", Title: "30 messages/s of 3 MB", stream: sends(1, 1, 3_000_000, 30)},
+	{Name: "handshakes", Title: "TLS handshakes, 5 ms apart", handshakes: true},
+	{Name: "pipelines", Title: "4 connections × 256 sends of 1 KiB", stream: sends(4, 256, 1024, 0)},
+	{Name: "connections", Title: "200 connections × 256 sends of 128 B", stream: sends(200, 256, 128, 0)},
+}
+
+// coldNeighbour finds the log evicted from the page cache.
+const coldNeighbour = "disk"
+
+func reads(kind consumeKind, backlog int) func(*Options) {
+	return func(o *Options) {
+		o.consumes = kind
+		o.Connections = 0
+		o.Backlog = backlog
+	}
+}
+
+func sends(connections, inflight, size int, rate float64) func(*Options) {
+	return func(o *Options) {
+		o.consumes = consumeNothing
+		o.Groups = 0
+		o.Filter = ""
+		o.Connections = connections
+		o.Inflight = inflight
+		o.Size = size
+		o.Rate = rate
+	}
+}
+
+var neighboursMode = mode{name: "neighbours", sends: true, consumes: true, change: func(o *Options) {
+	o.consumes = consumeArriving
+	o.Groups = 1
+	o.Size = 1024
+	o.Rate = applicationRate
+	o.Warmup = 500 * time.Millisecond
+	o.Duration = 4 * time.Second
+}}
+
+// neighbourhood holds the flags that only `bench neighbours` has.
+type neighbourhood struct {
+	only                 []string
+	control, controlGRPC string
+	rounds, maxMiB       int
+	commitLog            string
 }
 
 func neighboursCommand() *cobra.Command {
@@ -60,26 +101,28 @@ func neighboursCommand() *cobra.Command {
 The same application runs at the same time against a control, which shows the delays of this machine.
 The neighbours can slow down the broker's real clients. They are:
 ` + list.String()}
-	var o neighboursOptions
+	var h neighbourhood
 	var out outputs
 	fs := cmd.Flags()
-	o.flags(fs)
-	setSecurity := securityFlags(fs, &o.security)
+	options := h.bindFlags(fs)
 	out.flags(fs)
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
-		if o.grpc != "" && !fs.Changed("protocol") {
-			o.protocol = ProtocolGRPC
+		o, err := options()
+		if err != nil {
+			return err
 		}
-		if o.protocol == ProtocolGRPC && !fs.Changed("rate") {
-			o.rate = applicationGRPCRate
+		if !fs.Changed("rate") {
+			o.Rate = applicationRate
+			if o.Protocol == ProtocolGRPC {
+				o.Rate = applicationGRPCRate
+			}
 		}
-		selected, err := o.selected()
-		if err := cmp.Or(err, setSecurity(), o.check()); err != nil {
+		selected, err := h.selected(&o)
+		if err := cmp.Or(err, h.check(&o)); err != nil {
 			return usageErrorf("%v", err)
 		}
-		out.keepWithProfiles(o.profileDir)
-		defer o.cleanUp(stderr)
-		rep, err := o.measureAll(ctx, selected, stderr)
+		out.keepWithProfiles(o.ProfileDir)
+		rep, err := h.measureAll(ctx, o, selected, stderr)
 		if len(rep.Runs) > 0 {
 			err = errors.Join(err, out.write(stdout, stderr, rep.write, rep, rep.page))
 		}
@@ -87,242 +130,203 @@ The neighbours can slow down the broker's real clients. They are:
 	})
 }
 
-func (o *neighboursOptions) flags(fs *pflag.FlagSet) {
-	fs.StringVar(&o.addr, "addr", DefaultOptions().Addr, "broker, host:port")
-	fs.StringSliceVar(&o.only, "only", nil, "the competing loads (neighbours) to run (default: "+
+func (h *neighbourhood) bindFlags(fs *pflag.FlagSet) func() (Options, error) {
+	options := neighboursMode.bindFlags(fs, strings.Fields(`namesrv grpc-tls queues size size-mix compression connections inflight poisson
+		max-inflight batch keys key properties check-dispatch pull-connections pull-batch backlog delayed delay-level drain threads
+		probe-dir hdr encoding`))
+	fs.Lookup("rate").Usage = fmt.Sprintf("messages per second of the application; with gRPC the default is %d", applicationGRPCRate)
+	fs.Lookup("topic").Usage = "prefix of the topics; must begin with " + DefaultTopic
+	fs.Lookup("topics").Usage = "number of topics of each neighbour"
+	fs.Lookup("groups").Usage = "consumer groups of each neighbour that reads a backlog"
+	fs.Lookup("filter").Usage = "for the neighbours that read a backlog: " + fs.Lookup("filter").Usage
+	fs.Lookup("pid").Usage = "for the neighbour disk: process id of the broker, which must be local"
+	fs.StringSliceVar(&h.only, "only", nil, "the competing loads (neighbours) to run (default: "+
 		"all, but the neighbour disk only with --pid and --commitlog)")
-	fs.StringVar(&o.control, "control", "", "use this idle broker as the control, which shows the machine's own delays, "+
+	fs.StringVar(&h.control, "control", "", "use this idle broker as the control, which shows the machine's own delays, "+
 		"instead of a local relay that stores nothing")
-	fs.StringVar(&o.grpc, "grpc", "", grpcUsage)
-	fs.StringVar(&o.controlGRPC, "control-grpc", "", "like --grpc, for --control")
-	fs.StringVar(&o.protocol, "protocol", ProtocolPull, protocolUsage+"; for the application and its neighbours")
-	fs.IntVar(&o.topics, "topics", 1, "number of topics of each neighbour")
-	fs.IntVar(&o.groups, "groups", 1, "consumer groups of each neighbour that reads a backlog")
-	fs.StringVar(&o.filter, "filter", "", "for the neighbours that read a backlog: "+filterUsage)
-	fs.StringVar(&o.tags, "tags", DefaultOptions().Tags, tagsUsage)
-	fs.StringVar(&o.profileDir, "profile", "", "save the broker's profiles beside each neighbour, and a report, in this directory")
-	fs.StringVar(&o.profileHTTP, "profile-http", "", profileHTTPUsage)
-	fs.IntVar(&o.rate, "rate", applicationRate,
-		fmt.Sprintf("messages per second of the application; with gRPC the default is %d", applicationGRPCRate))
-	fs.DurationVar(&o.duration, "duration", 4*time.Second, "how long to measure latency beside each competing load (neighbour)")
-	fs.DurationVar(&o.warmup, "warmup", 500*time.Millisecond, "how long a competing load runs before latency is measured")
-	fs.IntVar(&o.rounds, "rounds", 1, "benchmark runs beside each competing load; several are interleaved and reported as medians")
-	fs.IntVar(&o.maxMiB, "max-mib", 2048, "end a run early when the competing load has added this many MiB to the commit log")
-	fs.IntVar(&o.pid, "pid", 0, "for the neighbour disk: process id of the broker, which must be local")
-	fs.StringVar(&o.commitLog, "commitlog", "", "for the neighbour disk: the broker's commitlog directory, to evict from the page cache; "+
+	fs.StringVar(&h.controlGRPC, "control-grpc", "", "like --grpc, for --control")
+	fs.IntVar(&h.rounds, "rounds", 1, "benchmark runs beside each competing load; several are interleaved and reported as medians")
+	fs.IntVar(&h.maxMiB, "max-mib", 2048, "end a run early when the competing load has added this many MiB to the commit log")
+	fs.StringVar(&h.commitLog, "commitlog", "", "for the neighbour disk: the broker's commitlog directory, to evict from the page cache; "+
 		"needs root")
-	fs.StringVar(&o.topic, "topic", DefaultTopic, "prefix of the topics; must begin with "+DefaultTopic)
-	fs.StringVar(&o.group, "group", wire.BenchGroup, "prefix of the groups")
-	fs.BoolVar(&o.keep, "keep", false, keepUsage)
+	return options
 }
 
-func (o *neighboursOptions) check() error {
-	reader := o.neighbourWorkload("pull", "check")
+func (h *neighbourhood) check(o *Options) error {
 	switch {
-	case !isBenchTopic(o.topic):
-		return fmt.Errorf("--topic %s: must begin with %s", o.topic, DefaultTopic)
-	case o.duration < 10*time.Millisecond || o.duration > neighbourDurationMax:
-		return fmt.Errorf("--duration %v: expected 10ms to %v", o.duration, neighbourDurationMax)
-	case o.warmup < 0 || o.warmup > neighbourDurationMax:
-		return fmt.Errorf("--warmup %v: expected 0s to %v", o.warmup, neighbourDurationMax)
-	case o.controlGRPC != "" && (o.control == "" || o.protocol != ProtocolGRPC):
+	case !isBenchTopic(o.Topic):
+		return fmt.Errorf("--topic %s: must begin with %s", o.Topic, DefaultTopic)
+	case o.Rate == 0:
+		return errors.New("--rate 0: the application needs a rate")
+	case h.controlGRPC != "" && (h.control == "" || o.Protocol != ProtocolGRPC):
 		return errors.New("--control-grpc needs --control and --protocol grpc")
-	case o.control != "" && o.control == o.addr:
+	case h.control == o.Addr:
 		return errors.New("--control must be another broker than --addr")
 	}
-	return cmp.Or(checkAddress("addr", o.addr), within("rate", o.rate, 1, applicationRateMax), within("rounds", o.rounds, 1, roundsMax),
-		within("max-mib", o.maxMiB, neighbourMiBMin, neighbourMiBMax), reader.check())
+	return cmp.Or(within("rounds", h.rounds, 1, roundsMax), within("max-mib", h.maxMiB, neighbourMiBMin, neighbourMiBMax))
 }
 
-func (o *neighboursOptions) selected() (selected []*Neighbour, err error) {
-	cannotRun := func(n *Neighbour) bool { return n.isCold && (o.pid == 0 || o.commitLog == "") }
-	if len(o.only) == 0 {
+func (h *neighbourhood) selected(o *Options) (selected []*Neighbour, err error) {
+	cannotRun := func(n *Neighbour) bool { return n.Name == coldNeighbour && (o.PID == 0 || h.commitLog == "") }
+	if len(h.only) == 0 {
 		return slices.DeleteFunc(slices.Clone(Neighbours), cannotRun), nil
 	}
-	for _, name := range o.only {
-		n, err := neighbourNamed(name)
-		if err != nil {
-			return nil, err
+	for _, name := range h.only {
+		i := slices.IndexFunc(Neighbours, func(n *Neighbour) bool { return n.Name == name })
+		if i < 0 {
+			return nil, fmt.Errorf("--only %s: no such neighbour; --help lists the neighbours", name)
 		}
-		if cannotRun(n) {
+		if cannotRun(Neighbours[i]) {
 			return nil, fmt.Errorf("--only %s: needs --pid and --commitlog, to evict the log from the page cache", name)
 		}
-		selected = append(selected, n)
+		selected = append(selected, Neighbours[i])
 	}
 	return selected, nil
 }
 
-// workload returns the options of a mode, with a topic and a group that end in name.
-func (o *neighboursOptions) workload(mode, name string) Options {
-	w, _ := OptionsOf(mode)
-	w.Addr = o.addr
-	w.Protocol = o.protocol
-	w.GRPCAddr = o.grpc
-	w.Security = o.security
-	w.Topic = o.topic + "-" + name
-	w.Group = o.group + "_" + name
-	w.Size = 1024
-	w.Warmup = 0
-	return w
+// namedStream returns the options of the flags, with a topic and a group that end in name.
+func namedStream(o Options, name string) Options {
+	o.Mode = name
+	o.Topic += "-" + name
+	o.Group += "_" + name
+	o.ProfileDir = ""
+	o.PID = 0
+	return o
 }
 
-// neighbourWorkload is like workload, with the flags that shape only the neighbours.
-func (o *neighboursOptions) neighbourWorkload(mode, name string) Options {
-	w := o.workload(mode, name)
-	w.Topics = o.topics
-	w.Tags = o.tags
-	if w.consumes != consumeNothing {
-		w.Groups = o.groups
-		w.Filter = o.filter
-	}
-	return w
+func applicationStream(o Options, name string) Options {
+	o = namedStream(o, name)
+	o.Topics = 1
+	o.Queues = 4
+	o.Tags = DefaultOptions().Tags
+	o.Groups = 1
+	o.Filter = ""
+	o.Connections = 1
+	o.PullConnections = 1
+	o.Threads = 1
+	// Send at random times. With even spacing, the two applications could stay in step, and each
+	// would wait for the other at every message.
+	o.Poisson = true
+	return o
 }
 
-func (o *neighboursOptions) newApplication(name, addr, grpc string) *application {
-	w := o.workload("e2e", name)
-	w.Addr = addr
-	w.GRPCAddr = grpc
-	w.Queues = applicationQueues
-	w.Connections = 1
-	w.PullConnections = 1
-	w.Threads = 1
-	w.Rate = float64(o.rate)
-	// Send at random times. With even spacing, the two applications could stay in step, and one of
-	// them would wait for the other at every message.
-	w.Poisson = true
-	w.Duration = time.Hour // the neighbour's end stops it
-	w.cleanup = o.cleanupOf(&w)
-	return &application{opts: w}
-}
-
-// cleanupOf returns the record of what the runs on a topic create, or nil with --keep.
-func (o *neighboursOptions) cleanupOf(w *Options) *cleanup {
-	if o.keep {
-		return nil
+// streamOf returns the stream of a neighbour that has a topic. The stream keeps within --max-mib.
+func (h *neighbourhood) streamOf(n *Neighbour, o Options) Options {
+	o = namedStream(o, n.Name)
+	o.isNeighbour = true
+	o.Duration += o.Warmup
+	o.Warmup = 0
+	o.Rate = 0
+	n.stream(&o)
+	messages := int(int64(h.maxMiB) << 20 / int64(o.Size+len(o.Topic)+recordOverheadMax))
+	switch {
+	case o.Backlog > 0:
+		o.Backlog = min(o.Backlog, messages)
+	case o.Rate > 0:
+		o.Duration = min(o.Duration, time.Duration(float64(messages)/o.Rate*1000)*time.Millisecond)
+	default:
+		o.MessageLimit = messages
 	}
-	for _, c := range o.cleanups {
-		if c.topic == w.Topic {
-			return c
-		}
-	}
-	c := newCleanup(w)
-	o.cleanups = append(o.cleanups, c)
-	return c
-}
-
-func (o *neighboursOptions) cleanUp(notes io.Writer) {
-	for _, c := range o.cleanups {
-		c.finish(notes)
-	}
+	return o
 }
 
 // measureAll returns the completed runs even with an error.
-func (o *neighboursOptions) measureAll(ctx context.Context, selected []*Neighbour, notes io.Writer) (*NeighboursReport, error) {
-	rep := &NeighboursReport{Addr: cmp.Or(o.grpc, o.addr), Control: cmp.Or(o.controlGRPC, o.control, "a local relay, read by pulls"),
-		Protocol: o.protocol, Rate: o.rate}
+func (h *neighbourhood) measureAll(ctx context.Context, o Options, selected []*Neighbour, notes io.Writer) (*NeighboursReport, error) {
+	rep := &NeighboursReport{Addr: cmp.Or(o.GRPCAddr, o.Addr), Control: cmp.Or(h.controlGRPC, h.control, "a local relay, read by pulls"),
+		Protocol: o.Protocol, Rate: o.Rate}
+	applications := []Options{applicationStream(o, "small"), applicationStream(o, "control")}
+	applications[0].PID = o.PID
+	applications[1].Addr = h.control
+	applications[1].GRPCAddr = h.controlGRPC
+	defer cleanUpStreams(applications, notes)()
+	workloads := map[*Neighbour][]Options{}
 	for _, n := range selected {
-		if n.mode == "" {
+		workloads[n] = slices.Clone(applications)
+		if n.stream == nil {
 			continue
 		}
-		if err := expectWorkload(n.workload(o)); err != nil { // before the first neighbour runs
+		stream := h.streamOf(n, o)
+		if err := expectWorkload(stream); err != nil { // before the first neighbour runs
 			return rep, err
 		}
+		defer stream.cleanUpLater(notes)()
+		workloads[n] = append(workloads[n], stream)
 	}
-	if o.pid != 0 {
-		if err := expectProcess("pid", o.pid, o.addr); err != nil {
-			return rep, err
-		}
-	}
-	for round := range o.rounds {
+	for round := range h.rounds {
 		for _, n := range selected {
-			result, err := o.measure(ctx, n, notes)
+			result, err := h.measure(ctx, n, slices.Clone(workloads[n]), o.ProfileDir, notes)
 			if ctx.Err() != nil {
 				return rep, errInterrupted
 			}
 			if err != nil {
 				return rep, fmt.Errorf("beside %s: %w", n.Title, err)
 			}
-			fmt.Fprintf(notes, "round %d of %d, %s\n", round+1, o.rounds, result.line())
-			rep.add(result, o.duration)
+			fmt.Fprintf(notes, "round %d of %d, %s\n", round+1, h.rounds, result.line())
+			rep.add(result, o.Duration)
 		}
 	}
 	return rep, nil
 }
 
-func (o *neighboursOptions) measure(ctx context.Context, n *Neighbour, notes io.Writer) (*NeighbourRun, error) {
-	if err := n.prepare(ctx, o, notes); err != nil {
-		return nil, err
+// measure runs one workload, whose streams are the application, its control and perhaps a neighbour.
+func (h *neighbourhood) measure(ctx context.Context, n *Neighbour, streams []Options, profileDir string, notes io.Writer) (
+	*NeighbourRun, error) {
+	small, control := &streams[0], &streams[1]
+	if profileDir != "" {
+		small.ProfileDir = filepath.Join(profileDir, n.Name)
 	}
-	defer isolateThreads()()
-	small := o.newApplication("small", o.addr, o.grpc)
-	if o.profileDir != "" {
-		small.opts.ProfileDir = filepath.Join(o.profileDir, n.Name)
-		small.opts.ProfileHTTP = o.profileHTTP
-		small.opts.profileFor = o.duration
-	}
-	control := o.newApplication("control", o.control, o.controlGRPC)
-	if o.control == "" {
-		relay, err := newRelay("127.0.0.1:0", "")
+	if h.control == "" {
+		stop, err := relayFor(control)
 		if err != nil {
 			return nil, err
 		}
-		// The relay outlives ctx, so that the control gets its last responses after an interrupt.
-		// If the relay fails, the control reports its lost connections.
-		relaying, stop := context.WithCancel(context.Background())
 		defer stop()
-		go func() { _ = relay.serve(relaying) }()
-		control.opts.Addr = relay.addr
-		control.opts.Protocol = ProtocolPull
-		control.opts.Security = client.Security{}
-		control.opts.cleanup = nil
 	}
-	load, err := o.runBeside(ctx, n, small, control)
-	if err := cmp.Or(err, small.err, control.err); err != nil {
+
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	handshakes := make(chan NeighbourLoad, 1)
+	restore := func() {}
+	defer func() { restore() }()
+	small.Started = func() {
+		restore = isolateThreads()
+		if n.handshakes {
+			go func() { handshakes <- shakeHands(ctx, small) }()
+		}
+		if n.Name != coldNeighbour {
+			return
+		}
+		if err := EvictLog(small.PID, h.commitLog); err != nil {
+			cancel(fmt.Errorf("evicting the log from the page cache: %w", err))
+		}
+	}
+	rep, err := runStreams(ctx, n.Name, streams, notes)
+	if err := cmp.Or(context.Cause(ctx), err); err != nil {
 		return nil, err
 	}
-
-	from := load.Began.Add(o.warmup)
-	if !load.Until.After(from) {
+	result := neighbourRunOf(n.Name, rep)
+	if result.Seconds <= 0 {
 		return nil, errors.New("the competing load (neighbour) finished during the warm-up; lower --warmup, or raise --max-mib")
 	}
-	small.result.Delivery = small.log.between(from, load.Until)
-	control.result.Delivery = control.log.between(from, load.Until)
-	return &NeighbourRun{Name: n.Name, Seconds: load.Until.Sub(from).Seconds(), Application: small.result, Control: control.result,
-		Neighbour: load, Profile: small.report.Profile, application: small.report}, nil
+	if n.handshakes {
+		result.Neighbour = <-handshakes
+	}
+	return result, nil
 }
 
-// runBeside runs the applications from before the neighbour's start until after its end.
-func (o *neighboursOptions) runBeside(ctx context.Context, n *Neighbour, applications ...*application) (load NeighbourLoad, err error) {
-	ctx, cancel := context.WithCancel(ctx)
-	var started []*application
-	defer func() {
-		cancel()
-		for _, a := range started {
-			<-a.done
-		}
-	}()
-	for _, a := range applications {
-		if err := a.start(ctx); err != nil {
-			return load, err
-		}
-		started = append(started, a)
+// relayFor starts a relay that stores nothing, and points the stream to it. If the relay fails, the
+// stream reports its lost connections.
+func relayFor(stream *Options) (stop func(), _ error) {
+	relay, err := newRelay("127.0.0.1:0", "")
+	if err != nil {
+		return nil, err
 	}
-	return n.run(ctx, o)
-}
-
-// isolateThreads keeps the Go runtime from making the applications wait for the neighbour's
-// threads, which the kernel may leave without a core for a long time. Each of those occupies one of
-// GOMAXPROCS, and a garbage collection has to stop them all. A child process would need none of
-// this, but the broker's binary must not be able to start one.
-func isolateThreads() (restore func()) {
-	const applicationThreads = 2
-	runtime.GC()
-	procs := runtime.GOMAXPROCS(2*runtime.GOMAXPROCS(0) + applicationThreads)
-	limit := debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), uncollectedBytesMax))
-	percent := debug.SetGCPercent(-1)
-	return func() {
-		debug.SetGCPercent(percent)
-		debug.SetMemoryLimit(limit)
-		runtime.GOMAXPROCS(procs)
-	}
+	// An interrupt does not stop the relay, so that the stream gets its last responses.
+	ctx, stop := context.WithCancel(context.Background())
+	go func() { _ = relay.serve(ctx) }()
+	stream.Addr = relay.addr
+	stream.Protocol = ProtocolPull
+	stream.Security = client.Security{}
+	stream.cleanup = nil
+	return stop, nil
 }

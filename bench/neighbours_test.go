@@ -7,17 +7,18 @@ import (
 	"time"
 
 	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
 )
 
 func TestOnlyMessagesThatWereDueBesideTheNeighbourCount(t *testing.T) {
-	var log deliveryLog
-	from, until := time.Unix(10, 0), time.Unix(12, 0)
-	log.add(from.Add(-1), time.Second)
-	log.add(until.Add(-1), time.Minute)
-	log.add(until, time.Second)
-	if got := log.between(from, until); got.Count != 1 || got.MaxNs < int64(time.Minute) {
-		t.Errorf("%+v", got)
+	neighbour := &run{startNs: 1e9, opts: Options{Duration: 5 * time.Second}}
+	small := &run{warmNs: 2e9, neighbour: neighbour}
+	counted := func() []bool {
+		return []bool{small.measures(2e9 - 1), small.measures(2e9), small.measures(4e9), small.measures(6e9)}
 	}
+	testutil.Equal(t, "the messages beside a neighbour that lasts", counted(), []bool{false, true, true, false})
+	neighbour.limitNs.Store(4e9)
+	testutil.Equal(t, "the messages beside a neighbour that has reached its limit", counted(), []bool{false, true, false, false})
 }
 
 func TestNeighbourRatiosAreTakenWithinEachRound(t *testing.T) {

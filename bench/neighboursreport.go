@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"slices"
@@ -16,7 +17,7 @@ type NeighboursReport struct {
 	Addr     string          `json:"addr"`
 	Control  string          `json:"control"`
 	Protocol string          `json:"protocol"`
-	Rate     int             `json:"rate"` // of the application, in messages per second
+	Rate     float64         `json:"rate"` // of the application, in messages per second
 	Runs     []*NeighbourRun `json:"runs"`
 	Warnings []string        `json:"warnings,omitempty"`
 	Failures []string        `json:"failures,omitempty"` // any entry makes the exit code 1
@@ -32,6 +33,65 @@ type NeighbourRun struct {
 	Profile     *cpuprofile.Profile `json:"profile,omitempty"` // with --profile
 
 	application *Report
+}
+
+// ApplicationResult is what the small application saw on one server.
+type ApplicationResult struct {
+	Delivery *Latency `json:"delivery"`         // from the intended send time
+	Errors   uint64   `json:"errors"`           // failed requests, and lost, repeated or corrupt messages
+	Remark   string   `json:"remark,omitempty"` // an example of the errors
+}
+
+// NeighbourLoad is what a neighbour achieved in one run, including the warm-up.
+type NeighbourLoad struct {
+	Rate   float64 `json:"rate"` // messages or handshakes per second
+	Sent   uint64  `json:"sent"`
+	Errors uint64  `json:"errors"`
+	Remark string  `json:"remark,omitempty"` // an example of the errors
+
+	mishandled string // see describeMishandled
+}
+
+// neighbourRunOf summarizes a workload whose streams are the application, its control and perhaps a
+// neighbour.
+func neighbourRunOf(name string, w *WorkloadReport) *NeighbourRun {
+	resultOf := func(rep *Report) ApplicationResult {
+		count, example := rep.countErrors()
+		return ApplicationResult{Delivery: rep.Consume.Delivery, Errors: count, Remark: example}
+	}
+	small := w.Streams[0].Report
+	r := &NeighbourRun{Name: name, Seconds: small.Seconds, Application: resultOf(small), Control: resultOf(w.Streams[1].Report),
+		Profile: w.Profile, application: small}
+	if len(w.Streams) == 2 {
+		return r
+	}
+	load := w.Streams[2].Report
+	r.Seconds = load.fullUntil.Sub(load.began).Seconds() - small.Conditions.Warmup
+	r.Neighbour = NeighbourLoad{Rate: load.received(), Sent: load.Sent, mishandled: load.mishandled}
+	if load.Acked > 0 { // load.Rate would count the idle time after MessageLimit
+		r.Neighbour.Rate = float64(load.Acked) / load.lastResponse.Sub(load.began).Seconds()
+	}
+	r.Neighbour.Errors, r.Neighbour.Remark = load.countErrors()
+	return r
+}
+
+// countErrors returns how many messages or requests went wrong in any way, and an example.
+func (rep *Report) countErrors() (count uint64, example string) {
+	if rep.Skipped > 0 {
+		count = rep.Skipped
+		example = "too many sends were in flight"
+	}
+	for _, e := range rep.Errors {
+		count += e.Count
+		example = fmt.Sprintf("%s (%s)", e.Name, e.Remark)
+	}
+	for _, g := range cmp.Or(rep.Consume, &ConsumeResult{}).Groups {
+		if wrong := g.Lost + g.Duplicates + g.Corrupt; wrong > 0 {
+			count += wrong
+			example = fmt.Sprintf("%d not received, %d duplicates, %d corrupt", g.Lost, g.Duplicates, g.Corrupt)
+		}
+	}
+	return count, example
 }
 
 func (r *NeighbourRun) line() string {
@@ -109,9 +169,7 @@ func (rep *NeighboursReport) page() *page {
 		p.Results.add("the flame graph is from the run beside the neighbour %q", last.Name)
 	}
 	for _, r := range rep.Runs {
-		line := lineOf(r.Name, r.application)
-		line.Curve = r.Application.Delivery.Curve
-		p.Lines = append(p.Lines, line)
+		p.Lines = append(p.Lines, lineOf(r.Name, r.application))
 	}
 	return p
 }

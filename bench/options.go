@@ -121,9 +121,9 @@ type Options struct {
 	matcher    *filter.Matcher
 	selected   selection
 
-	profileFor     time.Duration // if set, the profile covers this time instead of Duration
-	deliveries     *deliveryLog  // if set, also receives each delivery
-	hasLowPriority bool          // the workers give way to all other threads
+	// isNeighbour gives the workers the lowest priority. It is for the last stream of a workload. The
+	// other streams count only the messages that were due while this stream had its full strength.
+	isNeighbour bool
 }
 
 // Progress lets another goroutine follow a run.

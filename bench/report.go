@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"runtime"
@@ -66,7 +65,7 @@ type Report struct {
 	isOrdered           bool
 	lagFailure          string // the element of Failures that is about generator lag, or ""
 
-	// The load was at its full strength from began until fullUntil.
+	// A stream of a workload was at its full strength from began until fullUntil.
 	began, fullUntil, lastResponse time.Time
 }
 
@@ -295,7 +294,7 @@ func (rep *Report) fill(r *run, out *outcome) {
 	rep.Series = out.measured
 	rep.Phases = out.phases.finish(r.opts.Shape, out.measured)
 	rep.began = r.timeOf(r.boundaries[0])
-	rep.fullUntil = r.timeOf(cmp.Or(r.limitNs.Load(), r.doneNs.Load(), r.endNs()))
+	rep.fullUntil = r.timeOf(r.fullUntilNs())
 	rep.lastResponse = r.timeOf(out.lastResponseNs)
 	rep.fillConsume(r, out)
 	rep.fillCPU(out)

@@ -30,7 +30,8 @@ type run struct {
 	readers    []int64    // by topic: how many groups read it
 	preparing  sync.Mutex // lets one group at a time prepare its next pass
 
-	id uint32 // identifies this run in stamps
+	id        uint32 // identifies this run in stamps
+	neighbour *run   // see Options.isNeighbour; usually nil
 
 	// These belong to the caller of measure.
 	report        *Report
@@ -87,6 +88,20 @@ func (r *run) streamOf(connection uint32, delayed bool) uint32 {
 		return connection + uint32(r.opts.Connections)
 	}
 	return connection
+}
+
+// fullUntilNs returns when the load has reached MessageLimit, the end of its backlog or the end of
+// its duration. Until the first two have happened, it assumes the third. Other runs may call it.
+func (r *run) fullUntilNs() int64 {
+	return cmp.Or(r.limitNs.Load(), r.doneNs.Load(), r.startNs+int64(r.opts.Warmup+r.opts.Duration))
+}
+
+// measures reports whether the latency of a message that was due at intendedNs counts, however late
+// the message arrives.
+//
+// hot: 0 allocs
+func (r *run) measures(intendedNs int64) bool {
+	return intendedNs >= r.warmNs && (r.neighbour == nil || intendedNs < r.neighbour.fullUntilNs())
 }
 
 // drainNs returns how long the workers wait after the last send. A canceled run does not wait for

@@ -116,11 +116,19 @@ func runStreams(ctx context.Context, name string, streams []Options, notes io.Wr
 	if delay := slices.MaxFunc(streams, func(a, b Options) int { return cmp.Compare(a.Delay, b.Delay) }).Delay; delay > 0 {
 		fmt.Fprintf(notes, "the last delayed messages are due %v after that\n", delay)
 	}
+	if streams[0].Started != nil {
+		streams[0].Started()
+	}
+	startNs := runs[0].nowNs() + int64(streamsStartTime)
+	for _, r := range runs {
+		r.startNs = startNs
+		if last := runs[len(runs)-1]; last.opts.isNeighbour && r != last {
+			r.neighbour = last
+		}
+	}
 	reports := make([]*Report, len(runs))
 	running, ctx := errgroup.WithContext(ctx)
-	startNs := runs[0].nowNs() + int64(streamsStartTime)
 	for i, r := range runs {
-		r.startNs = startNs
 		running.Go(func() (err error) {
 			reports[i], err = r.measure(ctx, &progress{})
 			if err != nil {

@@ -135,7 +135,7 @@ func (w *worker) work() {
 	// exits with the goroutine.
 	runtime.LockOSThread()
 	minimizeTimerSlack()
-	if w.run.opts.hasLowPriority {
+	if w.run.opts.isNeighbour {
 		lowerThreadPriority()
 	}
 	defer close(w.full)
