@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -30,7 +31,7 @@ func TestRecoveryLastsUntilLatencyAndBacklogAreAsBefore(t *testing.T) {
 		"at once": {well, slow}, "within 3 s": {stalled, slow, behind, well}, "not within the run": {behind, behind},
 	} {
 		p := PhaseResult{EndsBurst: true, RecoverySeconds: recovery([]SeriesPoint{well, slow, well}, after)}
-		testutil.Equal(t, "the recovery", p.describeRecovery(), want)
+		testutil.Contains(t, "the phase's cells", fmt.Sprint(phaseCells([]PhaseResult{p})), want)
 	}
 }
 
@@ -78,4 +79,17 @@ func TestWorkloadBeyondTheGeneratorIsRejectedBeforeAnyLoad(t *testing.T) {
 	testutil.Equal(t, "the error", err.Error(),
 		"w.yaml: line 3: this generator cannot drive the stream b: producers 20000: expected 0 to 10000")
 	testutil.Equal(t, "the exit code", runBench([]string{"run", "burst", "--duration", "1s"}, io.Discard, io.Discard), exit.Usage)
+}
+
+func TestPhasesOfSeveralRoundsShowTheMediansAndTheSlowestRecovery(t *testing.T) {
+	round := func(rate float64, p99 int64, recovery *float64) *WorkloadReport {
+		phase := PhaseResult{Name: "after", Rate: rate, Delivery: &Latency{Count: 1, P50Ns: 5, P99Ns: p99}, EndsBurst: true,
+			RecoverySeconds: recovery}
+		return &WorkloadReport{Streams: []StreamReport{{Name: "orders", Report: &Report{Phases: []PhaseResult{phase}}}}}
+	}
+	interrupted := &WorkloadReport{Streams: []StreamReport{{Report: &Report{}}}}
+	rounds := []*WorkloadReport{round(100, 30, new(0.0)), round(300, 10, new(4.0)), round(200, 90, new(1.0)), interrupted}
+	testutil.Contains(t, "the table", render(phaseTable(rounds), true), "| orders | after | 0 | 200 | - | 5 ns | 30 ns | 0 | within 4 s |")
+	rounds = append(rounds, round(200, 30, nil))
+	testutil.Contains(t, "the table", render(phaseTable(rounds), true), "| not within the run |")
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -137,12 +139,18 @@ func rateText(rate float64) string {
 	return grouped(int64(rate))
 }
 
-// shortAt formats a percentile of a distribution, which may be nil or empty.
-func shortAt(l *Latency, at func(*Latency) int64) string {
-	if l == nil || l.Count == 0 {
+// shortAt formats the median of a percentile of distributions, which may be nil or empty.
+func shortAt(at func(*Latency) int64, distributions ...*Latency) string {
+	var values []float64
+	for _, l := range distributions {
+		if l != nil && l.Count > 0 {
+			values = append(values, float64(at(l)))
+		}
+	}
+	if len(values) == 0 {
 		return "-"
 	}
-	return short(at(l))
+	return short(int64(Median(values)))
 }
 
 func p50(l *Latency) int64     { return l.P50Ns }
@@ -161,41 +169,66 @@ func (w *WorkloadReport) streamTable() table.Writer {
 			reordered += g.Reordered
 		}
 		got := consumed.Delivery
-		t.AppendRow(table.Row{s.Name, s.Kind, s.Conditions.Protocol, rateText(s.Rate), shortAt(sent, p50), shortAt(sent, p99),
-			shortAt(got, p50), shortAt(got, p99), shortAt(got, longest), lost, repeated, reordered})
+		t.AppendRow(table.Row{s.Name, s.Kind, s.Conditions.Protocol, rateText(s.Rate), shortAt(p50, sent), shortAt(p99, sent),
+			shortAt(p50, got), shortAt(p99, got), shortAt(longest, got), lost, repeated, reordered})
 	}
 	rightAlign(t, 4, 12)
 	return t
 }
 
-func (w *WorkloadReport) phaseTable() table.Writer {
+// phaseTable has the medians of the rounds, and their slowest recovery. A round that was
+// interrupted lacks its last phases.
+func phaseTable(rounds []*WorkloadReport) table.Writer {
 	t := newTable("stream", "phase", "at second", "messages/s", "send p99", "delivery p50", "p99", "largest backlog", "recovery")
-	for _, s := range w.Streams {
-		for _, p := range s.Phases {
-			t.AppendRow(table.Row{s.Name, p.Name, p.Second, rateText(p.Rate), shortAt(p.Response, p99), shortAt(p.Delivery, p50),
-				shortAt(p.Delivery, p99), grouped(p.BacklogMax), p.describeRecovery()})
+	for i, s := range rounds[0].Streams {
+		for j, p := range s.Phases {
+			var all []PhaseResult
+			for _, w := range rounds {
+				if phases := w.Streams[i].Phases; j < len(phases) {
+					all = append(all, phases[j])
+				}
+			}
+			t.AppendRow(append(table.Row{s.Name, p.Name, p.Second}, phaseCells(all)...))
 		}
 	}
 	rightAlign(t, 3, 9)
 	return t
 }
 
-func (p *PhaseResult) describeRecovery() string {
-	switch {
-	case !p.EndsBurst:
-		return ""
-	case p.RecoverySeconds == nil:
-		return "not within the run"
-	case *p.RecoverySeconds == 0:
-		return "at once"
+func phaseCells(rounds []PhaseResult) table.Row {
+	var rates, backlogs, recoveries []float64
+	var responses, deliveries []*Latency
+	for _, p := range rounds {
+		rates = append(rates, p.Rate)
+		backlogs = append(backlogs, float64(p.BacklogMax))
+		responses = append(responses, p.Response)
+		deliveries = append(deliveries, p.Delivery)
+		if p.EndsBurst {
+			recoveries = append(recoveries, *cmp.Or(p.RecoverySeconds, new(math.Inf(1))))
+		}
 	}
-	return fmt.Sprintf("within %.0f s", *p.RecoverySeconds)
+	return table.Row{rateText(Median(rates)), shortAt(p99, responses...), shortAt(p50, deliveries...), shortAt(p99, deliveries...),
+		grouped(int64(Median(backlogs))), describeSlowest(recoveries)}
+}
+
+func describeSlowest(recoveries []float64) string {
+	if len(recoveries) == 0 {
+		return ""
+	}
+	switch seconds := slices.Max(recoveries); seconds {
+	case math.Inf(1):
+		return "not within the run"
+	case 0:
+		return "at once"
+	default:
+		return fmt.Sprintf("within %.0f s", seconds)
+	}
 }
 
 func (w *WorkloadReport) streamTables() []table.Writer {
 	all := []table.Writer{w.streamTable()}
 	if w.Streams[0].Phases != nil {
-		all = append(all, w.phaseTable())
+		all = append(all, phaseTable([]*WorkloadReport{w}))
 	}
 	var failed Report
 	for _, s := range w.Streams {
@@ -234,11 +267,16 @@ func (rs *workloadRuns) failures() (all []string) {
 
 // summary returns the results of a single round, or the spread of several rounds.
 func (rs *workloadRuns) summary() (statements, []table.Writer) {
-	if len(rs.Rounds) > 1 {
-		return nil, []table.Writer{spreadTable(len(rs.Rounds), rs.Spread)}
-	}
 	w := rs.Rounds[0]
-	return w.results(), append(w.streamTables(), w.whole.profileTables()...)
+	if len(rs.Rounds) == 1 {
+		return w.results(), append(w.streamTables(), w.whole.profileTables()...)
+	}
+	spread := spreadTable(len(rs.Rounds), rs.Spread)
+	if w.Streams[0].Phases == nil {
+		return nil, []table.Writer{spread}
+	}
+	note := statements{"each phase has the medians of the rounds, and their slowest recovery"}
+	return note, []table.Writer{spread, phaseTable(rs.Rounds)}
 }
 
 func (rs *workloadRuns) write(out io.Writer, markdown bool) {
