@@ -76,6 +76,9 @@ type calculation struct {
 	AreCoresMinimum  bool    `json:"areCoresMinimum"`
 	NeedsMemoryBytes float64 `json:"needsMemoryBytes"`
 	NeedsDiskBytes   float64 `json:"needsDiskBytes"`
+	// NeedsOperations is the IOPS of the disk, or 0 if the device was not counted. Without --p99, and
+	// with ASYNC_FLUSH, it is the device's count.
+	NeedsOperations float64 `json:"needsOperations"`
 	// Resources has each resource of the broker's machine whose size is known, the fullest first.
 	Resources []resource `json:"resources"`
 
@@ -247,6 +250,7 @@ func (c *capacity) measure(ctx context.Context, name string, streams []Options, 
 	if len(c.Failures) == 0 {
 		c.Calculated = &given
 		c.calculate(streams, after)
+		c.calculateOperations(streams, reports, after)
 	}
 	c.judge(reports)
 	return nil
@@ -436,6 +440,23 @@ func (c *capacity) calculate(streams []Options, broker brokerState) {
 		k.AreCoresMinimum = c.load.fullest().share > 0.5
 	}
 	c.rankResources(broker)
+}
+
+func (c *capacity) calculateOperations(streams []Options, reports []*Report, broker brokerState) {
+	if c.DiskOperations == nil {
+		return
+	}
+	k := c.Calculated
+	k.NeedsOperations = math.Ceil(*c.DiskOperations)
+	if c.target == 0 || broker["flushDiskType"] != "SYNC_FLUSH" {
+		return
+	}
+	var usual time.Duration
+	for _, rep := range reports {
+		latency, _ := rep.MainLatency()
+		usual = max(usual, time.Duration(latency.P50Ns))
+	}
+	k.NeedsOperations = operationsFor(streams, c.target, usual, k.ReplicaRate, k.NeedsOperations)
 }
 
 // coresFor returns the size of a machine whose cores and event loops are both at most half busy. A

@@ -96,6 +96,14 @@ func (c *capacity) answers() (all statements) {
 	}
 	all.add("calculated machine: %s%s of memory; a disk of %s, for the %s days of fileReservedTime",
 		cores, bytesText(k.NeedsMemoryBytes), bytesText(k.NeedsDiskBytes), digits3(k.ReservedDays))
+	if k.NeedsOperations > 0 {
+		basis := "as counted; with --p99, the plan has the fewest operations that keep that latency"
+		if c.target > 0 {
+			basis = fmt.Sprintf("for a p99 of %v", c.target)
+		}
+		all.add("calculated volume, for the master and for each replica: %s IOPS and %s/s, %s",
+			grouped(int64(k.NeedsOperations)), bytesText(*c.DiskBandwidth), basis)
+	}
 	if k.AreCoresMinimum {
 		all.add("those cores are only a minimum, because this broker was more than half busy; repeat the plan on such a machine")
 	}
