@@ -5,6 +5,8 @@ import (
 	"sync"
 	"testing"
 
+	"peregrine/bench/generator"
+	"peregrine/bench/requests"
 	"peregrine/internal/message"
 	"peregrine/wire"
 )
@@ -32,7 +34,7 @@ func startCannedServer(t *testing.T) string {
 	host := message.HostOf(listener.Addr().(*net.TCPAddr).AddrPort())
 	records := cannedRecords(host)
 	sent := wire.SendMessageResponse{StoreHost: host, PhyOffsets: []message.PhyOffset{1 << 40}, QueueID: 3, QueueOffset: 123_456_789,
-		TransactionID: []byte(uniqSentinel), Region: "DefaultRegion", TraceOn: "true"}
+		TransactionID: []byte(requests.UniqSentinel), Region: "DefaultRegion", TraceOn: "true"}
 
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -53,10 +55,10 @@ func startCannedServer(t *testing.T) string {
 }
 
 func cannedRecords(host message.Host) []byte {
-	o := DefaultOptions()
-	r := message.Record{Topic: []byte(o.Topic), Body: filler(o.Size), Properties: frameSpec{tags: o.Tags}.properties(0),
+	o := generator.DefaultOptions()
+	r := message.Record{Topic: []byte(o.Topic), Body: requests.Filler(o.Size), Properties: requests.Spec{Tags: o.Tags}.Properties(0),
 		BornHost: host, StoreHost: host}
-	stamp{}.put(r.Body)
+	requests.Stamp{}.Put(r.Body)
 	r.BodyCRC = message.BodyCRC(r.Body)
 	records := make([]byte, cannedQueueEnd*r.Size())
 	for i := range cannedQueueEnd {
@@ -70,7 +72,7 @@ func cannedRecords(host message.Host) []byte {
 func (c *cannedConn) serve(socket net.Conn) {
 	defer socket.Close()
 	var decoder wire.Decoder
-	buffer := make([]byte, readBufferBytes)
+	buffer := make([]byte, generator.ReadBufferBytes)
 	for kept := 0; kept < len(buffer); {
 		n, err := socket.Read(buffer[kept:])
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/benchtest"
 	"peregrine/bench/cpuprofile/profiletest"
 	"peregrine/internal/exit"
 )
@@ -23,10 +24,10 @@ func TestProfilesAreSavedWithReport(t *testing.T) {
 		fmt.Fprint(w, r.URL.Path, " ", r.FormValue("seconds"))
 	}))
 	defer profiles.Close()
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	dir := filepath.Join(t.TempDir(), "profiles")
 	var out, errs strings.Builder
-	args := []string{"send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--profile", dir, "--profile-http",
+	args := []string{"send", "--addr", f.Addr(), "--duration", "200ms", "--warmup", "0s", "--profile", dir, "--profile-http",
 		strings.TrimPrefix(profiles.URL, "http://")}
 	if code := runBench(args, &out, &errs); code != exit.OK {
 		t.Fatalf("exit %d\n%s%s", code, out.String(), errs.String())
@@ -57,20 +58,11 @@ func TestProfilesAreSavedWithReport(t *testing.T) {
 func TestNoProfilesIsAWarning(t *testing.T) {
 	none := httptest.NewServer(http.NotFoundHandler())
 	defer none.Close()
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	o := shortLoad(f)
 	o.Duration, o.ProfileDir, o.ProfileHTTP = 100*time.Millisecond, t.TempDir(), strings.TrimPrefix(none.URL, "http://")
 	rep := send(t, o)
 	if got := strings.Join(rep.Warnings, "\n"); len(rep.Failures) > 0 || !strings.Contains(got, "profile cpu: 404") {
 		t.Errorf("%q, %v", got, rep.Failures)
-	}
-}
-
-func TestProfilesAreSoughtOnlyOnThisMachine(t *testing.T) {
-	for setting, want := range map[string]string{"10920": "127.0.0.1:10920", "0.0.0.0:7": "127.0.0.1:7", "127.0.0.2:7": "127.0.0.2:7",
-		"": "", "off": "", "127.0.0.1:0": "", "203.0.113.9:10920": ""} {
-		if got := localHTTPAddr(setting); got != want {
-			t.Errorf("%q: %q, want %q", setting, got, want)
-		}
 	}
 }

@@ -13,11 +13,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"peregrine/bench/generator"
 	"peregrine/internal/exit"
 	"peregrine/wire"
 )
-
-var errInterrupted = errors.New("interrupted")
 
 // errChecksFailed ends a command whose report lists failures.
 var errChecksFailed = exit.Error{Code: exit.Failed}
@@ -127,8 +126,8 @@ func withArguments(cmd *cobra.Command, run func(ctx context.Context, args []stri
 // withWorkload is withRun for a command that runs a workload. It adds the flags of out. options is
 // the result of mode.bindFlags. After run, the command deletes the topics and groups that the
 // workload has created.
-func withWorkload(cmd *cobra.Command, options func() (Options, error), out *outputs,
-	run func(ctx context.Context, o Options, stdout, stderr io.Writer) error) *cobra.Command {
+func withWorkload(cmd *cobra.Command, options func() (generator.Options, error), out *outputs,
+	run func(ctx context.Context, o generator.Options, stdout, stderr io.Writer) error) *cobra.Command {
 	out.flags(cmd.Flags())
 	return withRun(cmd, func(ctx context.Context, stdout, stderr io.Writer) error {
 		o, err := options()
@@ -136,7 +135,7 @@ func withWorkload(cmd *cobra.Command, options func() (Options, error), out *outp
 			return err
 		}
 		out.keepWithProfiles(o.ProfileDir)
-		defer o.cleanUpLater(stderr)()
+		defer o.CleanUpLater(stderr)()
 		return run(ctx, o, stdout, stderr)
 	})
 }

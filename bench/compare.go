@@ -9,16 +9,19 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
+
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
 )
 
 // comparison runs one workload on two brokers, alternating which goes first.
 type comparison struct {
-	A      []*Report `json:"a"`
-	B      []*Report `json:"b"`
-	Ratios []Ratio   `json:"ratios"`
-	Ended  string    `json:"ended,omitempty"` // reason for ending early
+	A      []*report.Report `json:"a"`
+	B      []*report.Report `json:"b"`
+	Ratios []Ratio          `json:"ratios"`
+	Ended  string           `json:"ended,omitempty"` // reason for ending early
 
-	Profiled *Report `json:"profiled,omitempty"` // a further run on A, with --profile
+	Profiled *report.Report `json:"profiled,omitempty"` // a further run on A, with --profile
 
 	withPID  int    // Options.PID for B
 	withGRPC string // Options.GRPCAddr for B
@@ -26,10 +29,10 @@ type comparison struct {
 
 // Ratio compares one metric between brokers B and A.
 type Ratio struct {
-	Name string `json:"name"`
-	A    Spread `json:"a"`
-	B    Spread `json:"b"`
-	Of   Spread `json:"ratio"` // B/A per round
+	Name string        `json:"name"`
+	A    report.Spread `json:"a"`
+	B    report.Spread `json:"b"`
+	Of   report.Spread `json:"ratio"` // B/A per round
 }
 
 func compareCommand(name string, m *mode) *cobra.Command {
@@ -48,8 +51,8 @@ The default workload is send. --profile adds a run on --addr, which does not cou
 	fs.IntVar(&c.withPID, "with-pid", 0, "like --pid, for the second broker")
 	fs.StringVar(&c.withGRPC, "with-grpc", "", "like --grpc, for the second broker")
 	fs.IntVar(&rounds, "rounds", rounds, "runs per broker")
-	return withWorkload(cmd, options, &out, func(ctx context.Context, o Options, stdout, stderr io.Writer) error {
-		err := checkAddress("with", with)
+	return withWorkload(cmd, options, &out, func(ctx context.Context, o generator.Options, stdout, stderr io.Writer) error {
+		err := generator.CheckAddress("with", with)
 		if err == nil && (rounds < 1 || rounds > roundsMax) {
 			err = fmt.Errorf("--rounds %d: expected 1 to %d", rounds, roundsMax)
 		}
@@ -72,18 +75,18 @@ The default workload is send. --profile adds a run on --addr, which does not cou
 	})
 }
 
-func (c *comparison) run(ctx context.Context, o Options, with string, rounds int, notes io.Writer) (err error) {
+func (c *comparison) run(ctx context.Context, o generator.Options, with string, rounds int, notes io.Writer) (err error) {
 	profiled := o
 	o.ProfileDir = ""
 	other := o
 	other.Addr = with
 	other.PID = c.withPID
 	other.GRPCAddr = c.withGRPC
-	if err := cmp.Or(expectWorkload(o), expectWorkload(other)); err != nil { // before the first long run
+	if err := cmp.Or(generator.ExpectWorkload(o), generator.ExpectWorkload(other)); err != nil { // before the first long run
 		return err
 	}
 	if c.withPID != 0 {
-		if err := expectProcess("with-pid", c.withPID, with); err != nil {
+		if err := generator.ExpectProcess("with-pid", c.withPID, with); err != nil {
 			return err
 		}
 	}
@@ -94,14 +97,14 @@ func (c *comparison) run(ctx context.Context, o Options, with string, rounds int
 			if first {
 				load = o
 			}
-			rep, err := Run(ctx, load, notes)
+			rep, err := generator.Run(ctx, load, notes)
 			if ctx.Err() != nil {
-				return errInterrupted
+				return generator.ErrInterrupted
 			}
 			if err != nil {
 				return fmt.Errorf("%s: %w", load.Addr, err)
 			}
-			fmt.Fprintf(notes, "round %d of %d, %s: %s\n", i+1, rounds, load.Addr, rep.line())
+			fmt.Fprintf(notes, "round %d of %d, %s: %s\n", i+1, rounds, load.Addr, rep.Line())
 			if first {
 				c.A = append(c.A, rep)
 			} else {
@@ -110,13 +113,13 @@ func (c *comparison) run(ctx context.Context, o Options, with string, rounds int
 		}
 	}
 	if profiled.ProfileDir != "" {
-		c.Profiled, err = Run(ctx, profiled, notes)
+		c.Profiled, err = generator.Run(ctx, profiled, notes)
 	}
 	return err
 }
 
 func (c *comparison) fill() {
-	a, b := spreads(c.A), spreads(c.B)
+	a, b := report.Spreads(c.A), report.Spreads(c.B)
 	for _, x := range a {
 		for _, y := range b {
 			if x.Name != y.Name {
@@ -126,19 +129,20 @@ func (c *comparison) fill() {
 			for i := range ratios {
 				ratios[i] = y.Values[i] / x.Values[i]
 			}
-			c.Ratios = append(c.Ratios, Ratio{Name: x.Name, A: x, B: y, Of: spreadOf(x.Name, ratios, digits3)})
+			c.Ratios = append(c.Ratios, Ratio{Name: x.Name, A: x, B: y, Of: report.SpreadOf(x.Name, ratios, report.ThreeDigits)})
 		}
 	}
 }
 
 func (c *comparison) table() table.Writer {
 	a, b := c.A[0].Conditions.Brokers[0].Addr, c.B[0].Conditions.Brokers[0].Addr
-	t := newTable("medians of "+fmt.Sprint(len(c.A)), a, b, "ratio", "min", "max")
+	t := report.NewTable("medians of "+fmt.Sprint(len(c.A)), a, b, "ratio", "min", "max")
 	for _, r := range c.Ratios {
-		t.AppendRow(table.Row{r.Name, r.A.show(r.A.Median), r.B.show(r.B.Median), digits3(r.Of.Median), digits3(r.Of.Min),
-			digits3(r.Of.Max)})
+		t.AppendRow(table.Row{r.Name, r.A.Show(r.A.Median), r.B.Show(r.B.Median), report.ThreeDigits(r.Of.Median),
+			report.ThreeDigits(r.Of.Min),
+			report.ThreeDigits(r.Of.Max)})
 	}
-	rightAlign(t, 2, 6)
+	report.RightAlign(t, 2, 6)
 	return t
 }
 
@@ -147,11 +151,11 @@ func (c *comparison) failures() []string {
 	if c.Ended != "" {
 		all = append(all, fmt.Sprintf("ended early, after %d rounds: %s", len(c.A), c.Ended))
 	}
-	if c.Profiled != nil && c.Profiled.mishandled != "" {
-		all = append(all, "the run for --profile had "+c.Profiled.mishandled)
+	if c.Profiled != nil && c.Profiled.Mishandled != "" {
+		all = append(all, "the run for --profile had "+c.Profiled.Mishandled)
 	}
-	for _, side := range [][]*Report{c.A, c.B} {
-		for _, s := range (&runs{Rounds: side}).failures() {
+	for _, side := range [][]*report.Report{c.A, c.B} {
+		for _, s := range (&report.Runs{Rounds: side}).Failures() {
 			all = append(all, side[0].Conditions.Brokers[0].Addr+", "+s)
 		}
 	}
@@ -159,29 +163,29 @@ func (c *comparison) failures() []string {
 }
 
 func (c *comparison) write(w io.Writer, markdown bool) {
-	c.A[0].writeConditions(w)
+	c.A[0].WriteConditions(w)
 	for _, b := range c.B[0].Conditions.Brokers {
 		fmt.Fprintf(w, "- with: %s\n", b)
 	}
-	fmt.Fprintf(w, "\n%s\n\n- each ratio is the median of the per-round ratios\n", render(c.table(), markdown))
-	problems(c.A[0].caveat(), c.warnings(), c.failures()).write(w)
-	c.Profiled.writeProfile(w, markdown)
+	fmt.Fprintf(w, "\n%s\n\n- each ratio is the median of the per-round ratios\n", report.Render(c.table(), markdown))
+	report.Problems(c.A[0].Caveat(), c.warnings(), c.failures()).Write(w)
+	c.Profiled.WriteProfile(w, markdown)
 }
 
 func (c *comparison) warnings() []string {
-	return warnings(slices.Concat(c.A, c.B, []*Report{cmp.Or(c.Profiled, c.A[0])}))
+	return report.Warnings(slices.Concat(c.A, c.B, []*report.Report{cmp.Or(c.Profiled, c.A[0])}))
 }
 
-func (c *comparison) page() *page {
-	p := newPage(c.A[0])
+func (c *comparison) page() *report.Page {
+	p := report.NewPage(c.A[0])
 	p.Failures = c.failures()
 	p.Warnings = c.warnings()
 	p.Facts = append(p.Facts, "with: "+c.B[0].Conditions.Brokers[0].String())
-	p.setFlame(c.Profiled)
-	p.add(c.table())
+	p.SetFlame(c.Profiled)
+	p.Add(c.table())
 	for i := range c.A {
-		p.Lines = append(p.Lines, lineOf(fmt.Sprintf("%s, %d", c.A[i].Conditions.Brokers[0].Addr, i+1), c.A[i]),
-			lineOf(fmt.Sprintf("%s, %d", c.B[i].Conditions.Brokers[0].Addr, i+1), c.B[i]))
+		p.Lines = append(p.Lines, report.LineOf(fmt.Sprintf("%s, %d", c.A[i].Conditions.Brokers[0].Addr, i+1), c.A[i]),
+			report.LineOf(fmt.Sprintf("%s, %d", c.B[i].Conditions.Brokers[0].Addr, i+1), c.B[i]))
 	}
 	return p
 }

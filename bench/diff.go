@@ -15,6 +15,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
 	"golang.org/x/perf/benchmath"
+
+	"peregrine/bench/report"
 )
 
 const (
@@ -28,13 +30,13 @@ const (
 // savedResult is what a comparison reads of the JSON report of several rounds.
 type savedResult struct {
 	Rounds []struct {
-		Conditions Conditions `json:"conditions"`
+		Conditions report.Conditions `json:"conditions"`
 		Streams    []struct {
-			Conditions Conditions `json:"conditions"`
+			Conditions report.Conditions `json:"conditions"`
 		} `json:"streams"`
 		Failures []string `json:"failures"`
 	} `json:"rounds"`
-	Spread []Spread `json:"spread"`
+	Spread []report.Spread `json:"spread"`
 
 	file string
 }
@@ -48,7 +50,7 @@ func readResult(file string) (*savedResult, error) {
 	if err := json.Unmarshal(content, r); err != nil {
 		return nil, fmt.Errorf("%s is no result of bench: %w; save one with --json-file", file, err)
 	}
-	isIncomplete := func(s Spread) bool { return len(s.Values) < savedRoundsMin }
+	isIncomplete := func(s report.Spread) bool { return len(s.Values) < savedRoundsMin }
 	if len(r.Rounds) < savedRoundsMin || len(r.Spread) == 0 || slices.ContainsFunc(r.Spread, isIncomplete) {
 		return nil, fmt.Errorf("%s has too few rounds to tell a change from noise; save a result with --rounds %d or more", file,
 			savedRoundsMin)
@@ -58,7 +60,7 @@ func readResult(file string) (*savedResult, error) {
 
 // workload describes each stream, and is equal for results that can be compared.
 func (r *savedResult) workload() (streams []string) {
-	describe := func(c *Conditions) { streams = append(streams, c.title()+"; "+c.Details) }
+	describe := func(c *report.Conditions) { streams = append(streams, c.Title()+"; "+c.Details) }
 	for _, s := range r.Rounds[0].Streams {
 		describe(&s.Conditions)
 	}
@@ -68,15 +70,15 @@ func (r *savedResult) workload() (streams []string) {
 	return streams
 }
 
-func (r *savedResult) describe(side string, all *statements) {
+func (r *savedResult) describe(side string, all *report.Statements) {
 	c := &r.Rounds[0].Conditions
-	all.add("%s: %s, %d rounds from %s, on %s", side, r.file, len(r.Rounds), c.Time.Format(time.DateTime), c.Machine)
+	all.Add("%s: %s, %d rounds from %s, on %s", side, r.file, len(r.Rounds), c.Time.Format(time.DateTime), c.Machine)
 	for _, b := range c.Brokers {
-		all.add("%s broker: %s", side, b)
+		all.Add("%s broker: %s", side, b)
 	}
 	for i, round := range r.Rounds {
 		if len(round.Failures) > 0 {
-			all.add("warning: run %d of %s has failed: %s", i+1, r.file, round.Failures[0])
+			all.Add("warning: run %d of %s has failed: %s", i+1, r.file, round.Failures[0])
 			break
 		}
 	}
@@ -101,18 +103,18 @@ func isRate(figure string) bool { return strings.Contains(figure, "messages/s") 
 // isCompared leaves out the figures of the generator, and the tails that a few messages decide.
 func isCompared(figure string) bool {
 	isLatency := strings.HasSuffix(figure, " p50") || strings.HasSuffix(figure, " p99")
-	return isRate(figure) || figure == cpuFigure || (isLatency && !strings.Contains(figure, "generator lag"))
+	return isRate(figure) || figure == report.CPUFigure || (isLatency && !strings.Contains(figure, "generator lag"))
 }
 
 // changesOf compares the figures that both results have.
-func changesOf(before, after []Spread) (all []Change) {
+func changesOf(before, after []report.Spread) (all []Change) {
 	for _, b := range before {
-		i := slices.IndexFunc(after, func(a Spread) bool { return a.Name == b.Name })
+		i := slices.IndexFunc(after, func(a report.Spread) bool { return a.Name == b.Name })
 		if i < 0 || !isCompared(b.Name) {
 			continue
 		}
-		c := Change{Name: b.Name, Before: Median(b.Values), After: Median(after[i].Values)}
-		sample := func(s Spread) *benchmath.Sample {
+		c := Change{Name: b.Name, Before: report.Median(b.Values), After: report.Median(after[i].Values)}
+		sample := func(s report.Spread) *benchmath.Sample {
 			return benchmath.NewSample(slices.Clone(s.Values), &benchmath.DefaultThresholds)
 		}
 		c.P = benchmath.AssumeNothing.Compare(sample(b), sample(after[i])).P
@@ -120,7 +122,7 @@ func changesOf(before, after []Spread) (all []Change) {
 		if isRate(c.Name) {
 			c.Slowdown = c.Before/max(c.After, 1) - 1
 		}
-		if !isRate(c.Name) && c.Name != cpuFigure {
+		if !isRate(c.Name) && c.Name != report.CPUFigure {
 			c.Jitter = max(jitterOf(before), jitterOf(after))
 		}
 		all = append(all, c)
@@ -128,10 +130,10 @@ func changesOf(before, after []Spread) (all []Change) {
 	return all
 }
 
-func jitterOf(figures []Spread) (ns float64) {
+func jitterOf(figures []report.Spread) (ns float64) {
 	for _, f := range figures {
-		if strings.HasSuffix(f.Name, jitterFigure) {
-			ns = max(ns, Median(f.Values))
+		if strings.HasSuffix(f.Name, report.JitterFigure) {
+			ns = max(ns, report.Median(f.Values))
 		}
 	}
 	return ns
@@ -199,42 +201,42 @@ func differenceOf(beforeFile, afterFile string, threshold float64) (*difference,
 	if a, b := before.workload(), after.workload(); !slices.Equal(a, b) {
 		return nil, fmt.Errorf("the workloads differ; %s has %q, and %s has %q", beforeFile, a, afterFile, b)
 	}
-	var facts statements
+	var facts report.Statements
 	before.describe("before", &facts)
 	after.describe("after", &facts)
 	d.Facts = facts
 	for _, c := range d.Changes {
 		if c.verdict(threshold) == regression {
-			d.Failures = append(d.Failures, fmt.Sprintf("%s is worse by %s, and the threshold is %s", c.Name, percent(c.Slowdown),
-				percent(threshold)))
+			d.Failures = append(d.Failures, fmt.Sprintf("%s is worse by %s, and the threshold is %s", c.Name, report.Percent(c.Slowdown),
+				report.Percent(threshold)))
 		}
 	}
 	return d, nil
 }
 
 func (d *difference) table() table.Writer {
-	t := newTable("medians", "before", "after", "slowdown", "p", "")
+	t := report.NewTable("medians", "before", "after", "slowdown", "p", "")
 	for _, c := range d.Changes {
-		show := func(v float64) string { return short(int64(v)) }
+		show := func(v float64) string { return report.Duration(int64(v)) }
 		if isRate(c.Name) {
-			show = func(v float64) string { return grouped(int64(v)) }
+			show = func(v float64) string { return report.Count(int64(v)) }
 		}
 		t.AppendRow(table.Row{c.Name, show(c.Before), show(c.After), fmt.Sprintf("%+.0f %%", 100*c.Slowdown), fmt.Sprintf("%.3f", c.P),
 			c.verdict(d.threshold)})
 	}
-	rightAlign(t, 2, 5)
+	report.RightAlign(t, 2, 5)
 	return t
 }
 
 func (d *difference) write(w io.Writer, markdown bool) {
 	fmt.Fprintf(w, "%s\n\n", d.Workload)
-	statements(d.Facts).write(w)
-	fmt.Fprintf(w, "\n%s\n\n", render(d.table(), markdown))
-	problems("", nil, d.Failures).write(w)
+	report.Statements(d.Facts).Write(w)
+	fmt.Fprintf(w, "\n%s\n\n", report.Render(d.table(), markdown))
+	report.Problems("", nil, d.Failures).Write(w)
 }
 
-func (d *difference) page() *page {
-	p := &page{Title: "Two saved results", Load: d.Workload, Facts: d.Facts, Failures: d.Failures}
-	p.add(d.table())
+func (d *difference) page() *report.Page {
+	p := &report.Page{Title: "Two saved results", Load: d.Workload, Facts: d.Facts, Failures: d.Failures}
+	p.Add(d.table())
 	return p
 }

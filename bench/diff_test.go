@@ -7,17 +7,19 @@ import (
 	"strings"
 	"testing"
 
+	"peregrine/bench/report"
 	"peregrine/internal/exit"
 )
 
 // saveResult writes a result of `bench send` with a round for each rate.
 func saveResult(t *testing.T, release string, size int, rates ...float64) string {
-	var all runs
+	var all report.Runs
 	for _, rate := range rates {
-		c := Conditions{Command: "send", Connections: 1, BodyBytes: size, Brokers: []Broker{{Version: release}}}
-		all.Rounds = append(all.Rounds, &Report{Conditions: c, Rate: rate, Service: &Latency{Count: 1, P50Ns: 5, MaxNs: int64(rate)}})
+		c := report.Conditions{Command: "send", Connections: 1, BodyBytes: size, Brokers: []report.Broker{{Version: release}}}
+		all.Rounds = append(all.Rounds, &report.Report{Conditions: c, Rate: rate,
+			Service: &report.Latency{Count: 1, P50Ns: 5, MaxNs: int64(rate)}})
 	}
-	all.Spread = spreads(all.Rounds)
+	all.Spread = report.Spreads(all.Rounds)
 	content, _ := json.Marshal(&all)
 	file := filepath.Join(t.TempDir(), "result.json")
 	if err := os.WriteFile(file, content, 0o600); err != nil {
@@ -52,9 +54,9 @@ func TestDiffFailsOnlyForASlowdownBeyondNoiseAndThreshold(t *testing.T) {
 }
 
 func TestLatencyWithinTheMachinesJitterIsNoRegression(t *testing.T) {
-	figures := func(p99, jitter float64) []Spread {
-		return []Spread{{Name: "a: delivery p99", Values: []float64{p99, p99 + 1, p99 + 2, p99 + 3, p99 + 4}},
-			{Name: "a: " + jitterFigure, Values: []float64{jitter}}}
+	figures := func(p99, jitter float64) []report.Spread {
+		return []report.Spread{{Name: "a: delivery p99", Values: []float64{p99, p99 + 1, p99 + 2, p99 + 3, p99 + 4}},
+			{Name: "a: " + report.JitterFigure, Values: []float64{jitter}}}
 	}
 	for jitter, want := range map[float64]string{10: regression, 600: "within the machine's jitter"} {
 		changes := changesOf(figures(1000, 10), figures(1500, jitter))

@@ -14,6 +14,8 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/benchtest"
+	"peregrine/bench/report"
 	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -21,14 +23,14 @@ import (
 
 // A page loads no external resources, embeds its data and escapes text from the broker.
 func TestPagesStandAlone(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	o := shortLoad(f)
 	o.Rate = 2000
 	rep := send(t, o)
 	rep.Warnings = append(rep.Warnings, "<script>alert(1)</script>")
 	rep.Conditions.Brokers[0].Version = "</script><b>"
 	var b bytes.Buffer
-	if err := pageOf(&runs{Rounds: []*Report{rep}}).write(&b); err != nil {
+	if err := report.PageOf(&report.Runs{Rounds: []*report.Report{rep}}).Write(&b); err != nil {
 		t.Fatal(err)
 	}
 	text := b.String()
@@ -40,7 +42,7 @@ func TestPagesStandAlone(t *testing.T) {
 	_, data, _ := strings.Cut(text, "const data = ")
 	data, _, _ = strings.Cut(data, ";\n")
 	var charts struct {
-		Lines []pageLine `json:"lines"`
+		Lines []report.PageLine `json:"lines"`
 	}
 	if err := json.Unmarshal([]byte(data), &charts); err != nil {
 		t.Fatal(err)
@@ -53,20 +55,20 @@ func TestPagesStandAlone(t *testing.T) {
 
 // A page contains everything in the text report, with the results above the charts.
 func TestPageMatchesTextReport(t *testing.T) {
-	times := &Latency{Count: 90, P50Ns: 111_000, P99Ns: 2_220_000, P999Ns: 3_330_000, MaxNs: 4_440_000}
-	open := &Report{
-		Conditions: Conditions{Command: "send", Connections: 1, TargetRate: 5432, Brokers: []Broker{{Addr: "broker:1"}},
-			Probe: &Probe{SyncWritten: times, SyncFresh: times}},
+	times := &report.Latency{Count: 90, P50Ns: 111_000, P99Ns: 2_220_000, P999Ns: 3_330_000, MaxNs: 4_440_000}
+	open := &report.Report{
+		Conditions: report.Conditions{Command: "send", Connections: 1, TargetRate: 5432, Brokers: []report.Broker{{Addr: "broker:1"}},
+			Probe: &report.Probe{SyncWritten: times, SyncFresh: times}},
 		Rate: 5431, Offered: 100, Skipped: 7, Sent: 93, Acked: 90, Reconnects: 3, OutageMax: time.Second, Response: times,
 		Service:  times,
-		Dispatch: &DispatchResult{}, Warnings: []string{"a < b"},
+		Dispatch: &report.DispatchResult{}, Warnings: []string{"a < b"},
 		Failures: []string{"skipped"},
 	}
-	closed := &Report{Conditions: Conditions{Command: "send", Connections: 1}, Rate: 5431, Service: times}
-	for _, rep := range []*Report{open, closed} {
+	closed := &report.Report{Conditions: report.Conditions{Command: "send", Connections: 1}, Rate: 5431, Service: times}
+	for _, rep := range []*report.Report{open, closed} {
 		var text, b bytes.Buffer
-		rep.write(&text, false)
-		if err := pageOf(&runs{Rounds: []*Report{rep}}).write(&b); err != nil {
+		rep.Write(&text, false)
+		if err := report.PageOf(&report.Runs{Rounds: []*report.Report{rep}}).Write(&b); err != nil {
 			t.Fatal(err)
 		}
 		page := html.UnescapeString(b.String())
@@ -87,23 +89,12 @@ func TestPageMatchesTextReport(t *testing.T) {
 	}
 }
 
-// The headline shows medians.
-func TestHeadlineOfSeveralRuns(t *testing.T) {
-	var rounds []*Report
-	for _, rate := range []float64{300, 100, 200} {
-		rounds = append(rounds, &Report{Conditions: Conditions{Connections: 1}, Rate: rate, Service: &Latency{}})
-	}
-	if got := headline(rounds); len(got) != 1 || got[0] != (pageFigure{"median messages/s acknowledged", "200"}) {
-		t.Errorf("%+v", got)
-	}
-}
-
 func TestCompareGivesRatios(t *testing.T) {
-	slow := startFakeBroker(t, func(f *fakeBroker) { f.before = func(uint64) { time.Sleep(2 * time.Millisecond) } })
-	fast := startFakeBroker(t, nil)
+	slow := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.Before = func(uint64) { time.Sleep(2 * time.Millisecond) } })
+	fast := benchtest.StartBroker(t, nil)
 	dir := t.TempDir()
 	var stdout, stderr bytes.Buffer
-	code := runBench([]string{"compare", "send", "--addr", slow.addr(), "--with", fast.addr(), "--rounds", "2", "--duration",
+	code := runBench([]string{"compare", "send", "--addr", slow.Addr(), "--with", fast.Addr(), "--rounds", "2", "--duration",
 		"100ms", "--warmup", "0s", "--connections", "1", "--inflight", "1",
 		"--json-file", filepath.Join(dir, "c.json"), "--html", filepath.Join(dir, "c.html"), "--markdown"}, &stdout, &stderr)
 	if code != exit.OK {
@@ -139,8 +130,8 @@ func TestCompareGivesRatios(t *testing.T) {
 // A single failed attempt must not end the search.
 func TestSweepRetriesFailedStep(t *testing.T) {
 	t.Parallel()
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.respond = func(n uint64) (wire.ResponseCode, string) {
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Respond = func(n uint64) (wire.ResponseCode, string) {
 			if n == 1 {
 				return wire.ResponseSystemBusy, "once"
 			}
@@ -160,9 +151,9 @@ func TestSweepRetriesFailedStep(t *testing.T) {
 }
 
 // sweepOneRate runs a sweep with one rate and one queue, and returns its exit code and its report.
-func sweepOneRate(f *fakeBroker, flags string) (code int, report string) {
+func sweepOneRate(f *benchtest.Broker, flags string) (code int, report string) {
 	arguments := "sweep e2e --from 200 --up-to 200 --p99 10s --warmup 0s --duration 300ms --hold 1s --drain 2s " +
-		"--queues 1 --pull-connections 1 --addr " + f.addr() + " " + flags
+		"--queues 1 --pull-connections 1 --addr " + f.Addr() + " " + flags
 	var stdout bytes.Buffer
 	code = runBench(strings.Fields(arguments), &stdout, io.Discard)
 	return code, stdout.String()
@@ -178,8 +169,8 @@ func TestSweepFailsIfOneStepMishandlesAMessage(t *testing.T) {
 		t.Run(failure, func(t *testing.T) {
 			t.Parallel()
 			var first sync.Once
-			f := startFakeBroker(t, func(f *fakeBroker) {
-				f.deliver = func(_ int32, offsets []int) []int {
+			f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+				f.Deliver = func(_ int32, offsets []int) []int {
 					first.Do(func() { offsets = mishandle(offsets) })
 					return offsets
 				}
@@ -196,8 +187,8 @@ func TestSweepFailsIfOneStepMishandlesAMessage(t *testing.T) {
 func TestSweepFailsIfALaterStepLosesAMessage(t *testing.T) {
 	t.Parallel()
 	var first sync.Once
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.deliver = func(_ int32, offsets []int) []int {
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Deliver = func(_ int32, offsets []int) []int {
 			if len(offsets) > 0 && offsets[len(offsets)-1] >= 70 { // the first step sends 60 messages
 				first.Do(func() { offsets = offsets[1:] })
 			}
@@ -218,10 +209,10 @@ func TestSweepFailsIfALaterStepLosesAMessage(t *testing.T) {
 // 20 messages a second.
 func TestSweepDoesNotCountTheBacklogOfASlowConsumerAsLost(t *testing.T) {
 	t.Parallel()
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.deliver = func(_ int32, offsets []int) []int {
-			f.mu.Unlock() // let the sends pass
-			defer f.mu.Lock()
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Deliver = func(_ int32, offsets []int) []int {
+			f.Mu.Unlock() // let the sends pass
+			defer f.Mu.Lock()
 			time.Sleep(50 * time.Millisecond)
 			return offsets
 		}
@@ -230,12 +221,6 @@ func TestSweepDoesNotCountTheBacklogOfASlowConsumerAsLost(t *testing.T) {
 	if strings.Contains(report, "FAILED") {
 		t.Errorf("the report has a failure, but the step should only have missed its rate:\n%s", report)
 	}
-}
-
-func TestCorruptMessagesCountEvenIfTheConsumersAreBehind(t *testing.T) {
-	groups := []GroupResult{{Lost: 5, Corrupt: 1}, {Corrupt: 2}}
-	testutil.Contains(t, "description if the consumers have kept up", describeMishandled(groups, false), "5 lost")
-	testutil.Equal(t, "description", describeMishandled(groups, true), "0 lost, 0 duplicate and 3 corrupt messages")
 }
 
 // Generator lag is tolerated only if it is the sole failure and p99 is within the limit.
@@ -252,9 +237,9 @@ func TestSweepExcusesALateGeneratorWithinTheLimit(t *testing.T) {
 		{9 * time.Millisecond, []string{"late", "10 messages failed"}, true, false},
 		{9 * time.Millisecond, []string{"10 messages failed"}, false, false},
 	} {
-		rep := &Report{Response: &Latency{P99Ns: int64(c.p99)}, Service: &Latency{}, Failures: c.failures}
+		rep := &report.Report{Response: &report.Latency{P99Ns: int64(c.p99)}, Service: &report.Latency{}, Failures: c.failures}
 		if c.late {
-			rep.lagFailure = "late"
+			rep.LagFailure = "late"
 		}
 		if p := s.evaluate(1000, rep); p.Good != c.good {
 			t.Errorf("%+v: %+v", c, p)
@@ -264,7 +249,7 @@ func TestSweepExcusesALateGeneratorWithinTheLimit(t *testing.T) {
 
 // Reaching --up-to must not be reported as the broker's limit.
 func TestSweepReportsReachingUpperBound(t *testing.T) {
-	s := &sweep{LimitNs: time.Second, Largest: 500, Hold: &Report{}, upTo: 500}
+	s := &sweep{LimitNs: time.Second, Largest: 500, Hold: &report.Report{}, upTo: 500}
 	if got := s.summary(); strings.Contains(got, "largest") || !strings.Contains(got, "--up-to") {
 		t.Error(got)
 	}

@@ -15,6 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/benchtest"
+	"peregrine/bench/generator"
+	"peregrine/bench/measure"
 	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 )
@@ -22,17 +25,17 @@ import (
 // Each of these tests generates load for several seconds or writes a large file.
 
 func TestPullAndCatchupReadBacklog(t *testing.T) {
-	for _, kind := range []consumeKind{consumeRepeatedly, consumeOnce} {
-		f := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 2 })
+	for _, kind := range []generator.ConsumeKind{generator.ConsumeRepeatedly, generator.ConsumeOnce} {
+		f := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.TopicKnown = 2 })
 		o := consuming(f)
-		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = kind, 0, 0, 1, 3000, 0, 3*time.Second
+		o.Consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = kind, 0, 0, 1, 3000, 0, 3*time.Second
 		o.HistogramFile = filepath.Join(t.TempDir(), "pull.hlog")
 		rep := send(t, o)
-		got, available := rep.Consume.Groups[0], f.messages.Load()
+		got, available := rep.Consume.Groups[0], f.Messages.Load()
 		if len(rep.Failures) > 0 || available != 3000 || got.Lost+got.Duplicates+got.Corrupt+got.Foreign > 0 {
 			t.Fatalf("%+v, %v, %d there", got, rep.Failures, available)
 		}
-		if kind == consumeOnce && got.Received != available || kind == consumeRepeatedly && got.Received < 2*available {
+		if kind == generator.ConsumeOnce && got.Received != available || kind == generator.ConsumeRepeatedly && got.Received < 2*available {
 			t.Errorf("kind %d: %d received of %d", kind, got.Received, available)
 		}
 		if rep.Seconds <= 0 || rep.Consume.Rate <= 0 || rep.Consume.Pull.Count == 0 {
@@ -41,9 +44,9 @@ func TestPullAndCatchupReadBacklog(t *testing.T) {
 		if logged, _ := loggedTimes(t, o.HistogramFile); logged.TotalCount() != rep.Consume.Pull.Count {
 			t.Errorf("kind %d: the histogram log has %d pulls, the report %d", kind, logged.TotalCount(), rep.Consume.Pull.Count)
 		}
-		if o.Backlog, o.HistogramFile = 1000, ""; kind == consumeOnce { // messages in excess of the backlog are skipped
-			if got := send(t, o).Consume.Groups[0].Received; got != 1000 || f.messages.Load() != 3000 {
-				t.Errorf("%d received of a backlog of 1000, %d there", got, f.messages.Load())
+		if o.Backlog, o.HistogramFile = 1000, ""; kind == generator.ConsumeOnce { // messages in excess of the backlog are skipped
+			if got := send(t, o).Consume.Groups[0].Received; got != 1000 || f.Messages.Load() != 3000 {
+				t.Errorf("%d received of a backlog of 1000, %d there", got, f.Messages.Load())
 			}
 		}
 	}
@@ -51,9 +54,9 @@ func TestPullAndCatchupReadBacklog(t *testing.T) {
 
 // The fake broker takes 1 ms per request, so it sustains less than 1,000 messages/s.
 func TestSweepFindsTheLargestRate(t *testing.T) {
-	f := startFakeBroker(t, func(f *fakeBroker) {
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
 		gate := make(chan struct{}, 1)
-		f.before = func(uint64) {
+		f.Before = func(uint64) {
 			gate <- struct{}{}
 			time.Sleep(time.Millisecond)
 			<-gate
@@ -80,11 +83,11 @@ func TestSweepFindsTheLargestRate(t *testing.T) {
 }
 
 // runPlan returns the report and the output of `bench plan` on a fake broker.
-func runPlan(t *testing.T, f *fakeBroker, flags string, wantCode int) (c capacity, output string) {
+func runPlan(t *testing.T, f *benchtest.Broker, flags string, wantCode int) (c capacity, output string) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "plan.json")
 	var out bytes.Buffer
-	line := "plan --poisson=false --warmup 0s --queues 2 --pull-connections 2 --addr " + f.addr() + " --json-file " + file + " " + flags
+	line := "plan --poisson=false --warmup 0s --queues 2 --pull-connections 2 --addr " + f.Addr() + " --json-file " + file + " " + flags
 	if code := runBench(strings.Fields(line), &out, &out); code != wantCode {
 		t.Fatalf("got exit code %d, want %d\n%s", code, wantCode, &out)
 	}
@@ -98,9 +101,9 @@ func runPlan(t *testing.T, f *fakeBroker, flags string, wantCode int) (c capacit
 // The fake broker reports 300 bytes and fakeCPUNs for each message. The last message is due 0.9 s
 // before the end, so that a slow machine still reaches the rate.
 func TestPlanCalculatesFromItsMeasurements(t *testing.T) {
-	c, output := runPlan(t, startFakeBroker(t, nil), "--rate 1 --duration 1s --disk 1e6 --plan-rate 0.5 --lag 100s", exit.Failed)
+	c, output := runPlan(t, benchtest.StartBroker(t, nil), "--rate 1 --duration 1s --disk 1e6 --plan-rate 0.5 --lag 100s", exit.Failed)
 	k := c.Calculated
-	if want := fakeCPUNs / 1e9; *c.Cores < want/2 || *c.Cores > 1.01*want { // the broker may be read late
+	if want := benchtest.FakeCPUNs / 1e9; *c.Cores < want/2 || *c.Cores > 1.01*want { // the broker may be read late
 		t.Errorf("got %g cores, want %g", *c.Cores, want)
 	}
 	testutil.Equal(t, "log bytes per message", c.LogBytes, 300)
@@ -114,7 +117,7 @@ func TestPlanCalculatesFromItsMeasurements(t *testing.T) {
 }
 
 func TestPlanExtrapolatesNothingFromAMissedRate(t *testing.T) {
-	f := startFakeBroker(t, func(f *fakeBroker) { f.before = func(uint64) { time.Sleep(20 * time.Millisecond) } })
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.Before = func(uint64) { time.Sleep(20 * time.Millisecond) } })
 	c, output := runPlan(t, f, "--rate 1000 --duration 1s --max-inflight 8", exit.Failed)
 	if c.Calculated != nil || c.Reached > 200 {
 		t.Errorf("got %.0f messages/s and %+v, want at most 200 and no calculation", c.Reached, c.Calculated)
@@ -124,7 +127,7 @@ func TestPlanExtrapolatesNothingFromAMissedRate(t *testing.T) {
 
 // The fake broker runs in this process. Failing to delete the topic is only a warning.
 func TestPlanMeasuresMemoryWithATemporaryTopic(t *testing.T) {
-	f := startFakeBroker(t, func(f *fakeBroker) { f.keepsTopic = true })
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.KeepsTopic = true })
 	c, output := runPlan(t, f, fmt.Sprint("--rate 1 --duration 1s --groups 0 --pid ", os.Getpid()), exit.OK)
 	warnings := strings.Join(c.Warnings, "\n")
 	for what, each := range map[string]*float64{"memory per connection": c.ConnectionBytes, "memory per queue": c.QueueMemory} {
@@ -139,19 +142,19 @@ func TestPlanMeasuresMemoryWithATemporaryTopic(t *testing.T) {
 // The broker stalls for a second. Every message scheduled in that second must be recorded with the
 // remainder of the stall as its latency.
 func TestStallIsSeenByEveryMessageItDelays(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	o := shortLoad(f)
 	o.Rate, o.Warmup, o.Duration, o.HistogramFile = 1000, 200*time.Millisecond, 2500*time.Millisecond,
 		filepath.Join(t.TempDir(), "stall.hlog")
 	frozen := make(chan struct{})
 	go func() {
 		defer close(frozen)
-		for f.sends.Load() < 700 {
+		for f.Sends.Load() < 700 {
 			time.Sleep(time.Millisecond) // until 500 ms into the measurement
 		}
-		f.frozen.Lock()
+		f.Frozen.Lock()
 		time.Sleep(time.Second) // the stall itself
-		f.frozen.Unlock()
+		f.Frozen.Unlock()
 	}()
 	rep := send(t, o)
 	<-frozen
@@ -191,9 +194,9 @@ func TestBacklogFaultsAreReported(t *testing.T) {
 		"received 1 messages out of order": func(o []int) []int { o[0], o[1] = o[1], o[0]; return o },
 	} {
 		done := false
-		f := startFakeBroker(t, func(f *fakeBroker) {
-			f.topicKnown = 2
-			f.deliver = func(queue int32, offsets []int) []int {
+		f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+			f.TopicKnown = 2
+			f.Deliver = func(queue int32, offsets []int) []int {
 				if done || queue != 1 || len(offsets) < 2 {
 					return offsets
 				}
@@ -202,7 +205,7 @@ func TestBacklogFaultsAreReported(t *testing.T) {
 			}
 		})
 		o := consuming(f)
-		o.consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = consumeOnce, 0, 0, 1, 300, 0, 3*time.Second
+		o.Consumes, o.Connections, o.Rate, o.Groups, o.Backlog, o.Warmup, o.Duration = generator.ConsumeOnce, 0, 0, 1, 300, 0, 3*time.Second
 		rep := send(t, o)
 		if g := rep.Consume.Groups[0]; !strings.Contains(fmt.Sprint(rep.Failures, rep.Warnings), want) ||
 			g.Lost+g.Duplicates+g.Reordered != 1 {
@@ -214,12 +217,12 @@ func TestBacklogFaultsAreReported(t *testing.T) {
 func TestLostConnectionsAreCountedAndReopened(t *testing.T) {
 	for _, rate := range []float64{0, 5000} {
 		t.Run(fmt.Sprintf("rate %v", rate), func(t *testing.T) {
-			var f *fakeBroker
+			var f *benchtest.Broker
 			var hung atomic.Bool
-			f = startFakeBroker(t, func(f *fakeBroker) {
-				f.before = func(n uint64) {
+			f = benchtest.StartBroker(t, func(f *benchtest.Broker) {
+				f.Before = func(n uint64) {
 					if n == 200 && hung.CompareAndSwap(false, true) {
-						f.disconnect()
+						f.Disconnect()
 					}
 				}
 			})
@@ -228,12 +231,12 @@ func TestLostConnectionsAreCountedAndReopened(t *testing.T) {
 			rep := send(t, o)
 			lost := uint64(0)
 			for _, e := range rep.Errors {
-				if e.Code != codeConnectionLost {
+				if e.Code != measure.CodeConnectionLost {
 					t.Errorf("error %+v", e)
 				}
 				lost += e.Count
 			}
-			if rep.Reconnects != o.Connections || rep.OutageMax < reconnectPause {
+			if rep.Reconnects != o.Connections || rep.OutageMax < generator.ReconnectPause {
 				t.Errorf("%d reconnects, outage %v", rep.Reconnects, rep.OutageMax)
 			}
 			if lost == 0 && rate == 0 || len(rep.Failures) == 0 && lost > 0 {

@@ -11,8 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/benchtest"
+	"peregrine/bench/generator"
 	"peregrine/internal/exit"
-	"peregrine/internal/message"
 )
 
 // Every command reports a usage error that names the flag.
@@ -45,16 +46,16 @@ func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 			_ = c.Close()
 		}
 	}()
-	namesrv := startFakeBroker(t, func(f *fakeBroker) { f.isNamesrv = true })
-	broker := startFakeBroker(t, nil)
+	namesrv := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.IsNamesrv = true })
+	broker := benchtest.StartBroker(t, nil)
 	for _, command := range []string{"send", "compare", "plan"} {
-		for addr, want := range map[string]string{web.Addr().String(): "RocketMQ's protocol", namesrv.addr(): "--namesrv"} {
+		for addr, want := range map[string]string{web.Addr().String(): "RocketMQ's protocol", namesrv.Addr(): "--namesrv"} {
 			args := []string{command, "--addr", addr}
 			if command == "plan" {
 				args = append(args, "--rate", "1")
 			}
 			if command == "compare" {
-				args = []string{command, "--addr", broker.addr(), "--with", addr}
+				args = []string{command, "--addr", broker.Addr(), "--with", addr}
 			}
 			var stdout, stderr bytes.Buffer
 			if code := runBench(args, &stdout, &stderr); code != exit.Failed || !strings.Contains(stderr.String(), want) {
@@ -62,36 +63,36 @@ func TestOtherServersAreNoticedBeforeTheLoad(t *testing.T) {
 			}
 		}
 	}
-	if n := broker.sends.Load(); n > 0 {
+	if n := broker.Sends.Load(); n > 0 {
 		t.Errorf("%d sends to the first broker before the second was checked", n)
 	}
 }
 
 func TestConflictingFlagsAreRejected(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	for _, args := range [][]string{
-		{"compare", "--with", f.addr(), "--hdr", filepath.Join(t.TempDir(), "run.hlog")},
+		{"compare", "--with", f.Addr(), "--hdr", filepath.Join(t.TempDir(), "run.hlog")},
 		{"send", "--html", t.TempDir()},
 		{"send", "--json-file", t.TempDir()},
 		{"send", "--json-file", "same", "--html", "same"},
 		{"send", "--json-file", "same", "--hdr", "same"},
 	} {
 		var stdout, stderr bytes.Buffer
-		if code := runBench(append(args, "--addr", f.addr()), &stdout, &stderr); code != exit.Usage || f.sends.Load() > 0 {
-			t.Errorf("%v: exit %d, %d sends, %s", args, code, f.sends.Load(), stderr.String())
+		if code := runBench(append(args, "--addr", f.Addr()), &stdout, &stderr); code != exit.Usage || f.Sends.Load() > 0 {
+			t.Errorf("%v: exit %d, %d sends, %s", args, code, f.Sends.Load(), stderr.String())
 		}
 	}
 }
 
 func TestAReportThatCannotBeWrittenIsAFailure(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer full.Close()
 	var stderr bytes.Buffer
-	args := []string{"send", "--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}
+	args := []string{"send", "--addr", f.Addr(), "--warmup", "0s", "--duration", "100ms"}
 	if code := runBench(args, full, &stderr); code != exit.Failed ||
 		!strings.Contains(stderr.String(), "no space") {
 		t.Errorf("exit %d, %s", code, stderr.String())
@@ -101,11 +102,11 @@ func TestAReportThatCannotBeWrittenIsAFailure(t *testing.T) {
 func TestInterruptIsNamed(t *testing.T) {
 	over, cancel := context.WithCancel(context.Background())
 	cancel()
-	f := startFakeBroker(t, nil)
-	short := []string{"--addr", f.addr(), "--warmup", "0s", "--duration", "100ms"}
+	f := benchtest.StartBroker(t, nil)
+	short := []string{"--addr", f.Addr(), "--warmup", "0s", "--duration", "100ms"}
 	for name, flags := range map[string][]string{
 		"sweep":   short,
-		"compare": append(short, "--with", f.addr()),
+		"compare": append(short, "--with", f.Addr()),
 	} {
 		var out bytes.Buffer
 		if code := runBenchUntil(over, append([]string{name}, flags...), &out, &out); code != exit.Failed ||
@@ -115,29 +116,14 @@ func TestInterruptIsNamed(t *testing.T) {
 	}
 }
 
-// The size limit applies to the encoded batch, not only to its bodies.
-func TestLargestBatchFitsABroker(t *testing.T) {
-	o, _ := OptionsOf("send")
-	o.Batch, o.Keys = 64, true
-	for o.Size = bodyBytesMax / o.Batch; o.check() != nil; o.Size-- {
-	}
-	f, err := newFrames(o.frameSpec(&target{queues: 1}), message.Host{}, os.Getpid(), 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(f.body) > bodyBytesMax || len(f.body)+o.Batch <= bodyBytesMax {
-		t.Errorf("%d bodies of %d bytes encode to %d", o.Batch, o.Size, len(f.body))
-	}
-}
-
 func TestAnInterruptDoesNotWaitForTheWarmUp(t *testing.T) {
 	t.Parallel()
-	o := shortLoad(startFakeBroker(t, nil))
+	o := shortLoad(benchtest.StartBroker(t, nil))
 	o.Rate, o.Warmup = 100, time.Minute
 	ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
 	defer cancel()
 	began := time.Now()
-	rep, err := Run(ctx, o, io.Discard)
+	rep, err := generator.Run(ctx, o, io.Discard)
 	if took := time.Since(began); err != nil || took > o.Warmup/2 || !rep.Interrupted || rep.Seconds != 0 {
 		t.Fatalf("after %v: %v, %+v", took, err, rep)
 	}
@@ -170,13 +156,13 @@ func TestCommandSelection(t *testing.T) {
 }
 
 func TestAStaticTopicOnSeveralBrokersIsRefused(t *testing.T) {
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.topicKnown = 1
-		f.mapping = `{"totalQueues":2,"hostedQueues":{1:[{}]}}`
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.TopicKnown = 1
+		f.Mapping = `{"totalQueues":2,"hostedQueues":{1:[{}]}}`
 	})
 	var stdout, stderr bytes.Buffer
-	code := runBench([]string{"send", "--addr", f.addr()}, &stdout, &stderr)
-	if code == exit.OK || !strings.Contains(stderr.String(), "static") || f.sends.Load() > 0 {
-		t.Errorf("exit %d, %d sends, %s", code, f.sends.Load(), stderr.String())
+	code := runBench([]string{"send", "--addr", f.Addr()}, &stdout, &stderr)
+	if code == exit.OK || !strings.Contains(stderr.String(), "static") || f.Sends.Load() > 0 {
+		t.Errorf("exit %d, %d sends, %s", code, f.Sends.Load(), stderr.String())
 	}
 }

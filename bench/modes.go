@@ -13,49 +13,56 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
+	"peregrine/bench/requests"
+	"peregrine/bench/workload"
+	"peregrine/wire/client"
 )
 
 // mode is a named workload and its default options.
 type mode struct {
 	name    string
 	summary string
-	change  func(o *Options)
+	change  func(o *generator.Options)
 
 	sends, consumes bool // select the producer and consumer flags
 }
 
 // sendMode is also the workload of a command that names none.
 var sendMode = mode{name: "send", summary: "Measure sends at a fixed rate (open loop) or at full speed (closed loop)", sends: true,
-	change: func(*Options) {}}
+	change: func(*generator.Options) {}}
 
 var modes = []mode{
 	sendMode,
 	{name: "sync", summary: "Measure sends to a SYNC_FLUSH broker, and the sync latency of --probe-dir", sends: true,
-		change: func(o *Options) {
+		change: func(o *generator.Options) {
 			o.Connections = 1
 			o.Inflight = 1
 			o.ProbeDir = "."
 		}},
-	{name: "pull", summary: "Measure consumers by reading a backlog repeatedly", consumes: true, change: func(o *Options) {
-		o.consumes = consumeRepeatedly
+	{name: "pull", summary: "Measure consumers by reading a backlog repeatedly", consumes: true, change: func(o *generator.Options) {
+		o.Consumes = generator.ConsumeRepeatedly
 		o.Connections = 0
 		o.Backlog = 200_000
 	}},
-	{name: "catchup", summary: "Measure how fast a backlog is read once, within --duration", consumes: true, change: func(o *Options) {
-		o.consumes = consumeOnce
-		o.Connections = 0
-		o.Backlog = 1_000_000
-		o.Warmup = 0
-		o.Duration = 10 * time.Minute
-	}},
+	{name: "catchup", summary: "Measure how fast a backlog is read once, within --duration", consumes: true,
+		change: func(o *generator.Options) {
+			o.Consumes = generator.ConsumeOnce
+			o.Connections = 0
+			o.Backlog = 1_000_000
+			o.Warmup = 0
+			o.Duration = 10 * time.Minute
+		}},
 	{name: "e2e", summary: "Measure the latency from the intended send time to delivery", sends: true, consumes: true,
-		change: func(o *Options) {
-			o.consumes = consumeArriving
+		change: func(o *generator.Options) {
+			o.Consumes = generator.ConsumeArriving
 			o.Rate = 20_000
 		}},
 	{name: "mixed", summary: "Measure delivery latency with several groups (one lagging), keys and delayed messages", sends: true,
-		consumes: true, change: func(o *Options) {
-			o.consumes = consumeArriving
+		consumes: true, change: func(o *generator.Options) {
+			o.Consumes = generator.ConsumeArriving
 			o.Rate = 20_000
 			o.Groups = 3
 			o.Backlog = 1_000_000
@@ -68,18 +75,18 @@ const profileHTTPUsage = "address that serves the broker's /debug/pprof/; a loca
 
 // adaptDefaults changes the options whose flags were not given, and whose defaults do not suit the
 // given flags.
-func (o *Options) adaptDefaults(fs *pflag.FlagSet) {
+func adaptDefaults(o *generator.Options, fs *pflag.FlagSet) {
 	const costOfPop = 10 // roughly, in pulls
 	if (o.GRPCAddr != "" || fs.Changed("grpc-tls")) && !fs.Changed("protocol") {
-		o.Protocol = ProtocolGRPC
+		o.Protocol = workload.ProtocolGRPC
 	}
 	if o.Mode == "plan" && o.Groups == 0 {
-		o.consumes = consumeNothing
+		o.Consumes = generator.ConsumeNothing
 	}
-	if o.Protocol == ProtocolGRPC && !fs.Changed("delayed") {
+	if o.Protocol == workload.ProtocolGRPC && !fs.Changed("delayed") {
 		o.Delayed = 0
 	}
-	isCostly := o.pops() && o.consumes == consumeArriving
+	isCostly := o.Pops() && o.Consumes == generator.ConsumeArriving
 	if isCostly && !fs.Changed("rate") {
 		o.Rate /= costOfPop
 	}
@@ -89,7 +96,7 @@ func (o *Options) adaptDefaults(fs *pflag.FlagSet) {
 }
 
 // flags defines the mode's flags on fs.
-func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
+func (m *mode) flags(fs *pflag.FlagSet, o *generator.Options) {
 	fs.StringVar(&o.Addr, "addr", o.Addr, "the broker to measure, host:port")
 	fs.StringVarP(&o.Namesrv,
 		"namesrv", "n", "", "look up the topic's brokers at these name servers (host:port;host:port) instead of using --addr")
@@ -99,15 +106,16 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 		"gRPC port of the broker or its proxy, host:port; implies --protocol grpc (default: the broker's own port, or 8081)")
 	fs.BoolVar(&o.GRPCTLS, "grpc-tls", o.GRPCTLS, "use TLS for gRPC and accept any certificate, as the SDKs for Java and Go do by default")
 	fs.IntVar(&o.Topics, "topics", o.Topics, "number of topics; several topics are named like --topic, with -0, -1 and so on appended")
-	fs.StringVar(&o.Tags, "tags", o.Tags, "TAGS of every message; may be empty; "+amountPlaceholder+" stands for 00 to 99 in turn")
-	fs.StringVar(&o.Topic, "topic", o.Topic, "topic; if its name starts with "+DefaultTopic+" it is created with --queues queues")
-	fs.BoolVar(&o.keep, "keep", false, keepUsage)
+	fs.StringVar(&o.Tags, "tags", o.Tags, "TAGS of every message; may be empty; "+requests.AmountPlaceholder+" stands for 00 to 99 in turn")
+	fs.StringVar(&o.Topic, "topic", o.Topic, "topic; if its name starts with "+generator.DefaultTopic+" it is created with --queues queues")
+	fs.BoolVar(&o.Keep, "keep", false, "do not delete the topic and groups that this command creates")
 	fs.IntVar(&o.Queues, "queues", o.Queues, "number of each topic's queues that the benchmark uses")
 	fs.IntVar(&o.Size, "size", o.Size, "message body size in bytes")
 	if m.sends {
 		fs.Var(&o.SizeMix, "size-mix", "weighted body sizes, such as 128:70,1024:25,4096:5; overrides --size")
 		fs.Float64Var(&o.Compression, "compression", 0,
-			fmt.Sprintf("compress bodies of at least %d bytes to this fraction of their size with zlib; 0 disables", compressBytesMin))
+			fmt.Sprintf("compress bodies of at least %d bytes to this fraction of their size with zlib; 0 disables",
+				requests.CompressBytesMin))
 		fs.StringVar(&o.Group, "group", o.Group, "producer group, and prefix of the consumer groups")
 		fs.IntVar(&o.Connections, "connections", o.Connections, "number of producer connections")
 		fs.IntVar(&o.Inflight, "inflight", o.Inflight, "without --rate (closed loop): requests in flight per connection")
@@ -121,7 +129,7 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 		fs.StringVar(&o.Key, "key", "", "give every message this key in KEYS")
 		fs.IntVar(&o.Properties, "properties", 0, "user properties per message, of about 30 bytes each")
 		fs.BoolVar(&o.CheckDispatch, "check-dispatch", false, "fail unless all acknowledged messages are visible to consumers within "+
-			dispatchLagMax.String())
+			generator.DispatchLagMax.String())
 	}
 	if m.consumes {
 		fs.IntVar(&o.Groups, "groups", o.Groups, "consumer groups; each receives every message of every topic")
@@ -141,7 +149,7 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 	fs.DurationVar(&o.Warmup, "warmup", o.Warmup, "how long the load runs before the benchmark begins to measure")
 	fs.DurationVar(&o.Drain, "drain", o.Drain, "maximum wait for responses and deliveries after the last send")
 	fs.IntVar(&o.Threads, "threads", 0, "threads that generate the load; 0 uses half the cores")
-	fs.IntVar(&o.PID, "pid", 0, pidUsage)
+	fs.IntVar(&o.PID, "pid", 0, "process id of a local broker that does not report its CPU time, such as Apache RocketMQ")
 	fs.StringVar(&o.ProfileDir,
 		"profile", "", "show the broker's top costs; save its profiles, report.json and report.html with a flame graph in this directory")
 	fs.StringVar(&o.ProfileHTTP, "profile-http", "", profileHTTPUsage)
@@ -150,7 +158,7 @@ func (m *mode) flags(fs *pflag.FlagSet, o *Options) {
 }
 
 // OptionsOf returns the default options of a workload: send, sync, pull, catchup, e2e or mixed.
-func OptionsOf(name string) (o Options, ok bool) {
+func OptionsOf(name string) (o generator.Options, ok bool) {
 	for _, m := range modes {
 		if m.name == name {
 			return m.options(), true
@@ -159,8 +167,8 @@ func OptionsOf(name string) (o Options, ok bool) {
 	return o, false
 }
 
-func (m *mode) options() Options {
-	o := DefaultOptions()
+func (m *mode) options() generator.Options {
+	o := generator.DefaultOptions()
 	m.change(&o)
 	o.Mode = m.name
 	return o
@@ -168,7 +176,7 @@ func (m *mode) options() Options {
 
 // bindFlags adds the mode's flags to fs, except those in omit. After parsing, the returned function
 // yields the validated options or a usage error.
-func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, error) {
+func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (generator.Options, error) {
 	o := m.options()
 	var all pflag.FlagSet
 	m.flags(&all, &o)
@@ -182,11 +190,11 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 		fs.StringVar(encoding, "encoding", *encoding, "header encoding of Remoting's sends and pulls: json or binary")
 	}
 	setSecurity := securityFlags(fs, &o.Security)
-	return func() (_ Options, err error) {
+	return func() (_ generator.Options, err error) {
 		o.Encoding, err = encodingOf(*encoding)
-		o.adaptDefaults(fs)
+		adaptDefaults(&o, fs)
 		if err == nil {
-			err = cmp.Or(setSecurity(), o.check())
+			err = cmp.Or(setSecurity(), o.Check())
 		}
 		lacksRate := o.Poisson && o.Rate == 0
 		if err == nil && lacksRate && fs.Changed("poisson") && fs.Lookup("rate") != nil { // sweep sets the rate itself
@@ -199,9 +207,11 @@ func (m *mode) bindFlags(fs *pflag.FlagSet, omit []string) func() (Options, erro
 	}
 }
 
+const roundsMax = 100
+
 const roundsUsage = "number of runs; several are reported as median, minimum and maximum"
 
-func checkRounds(rounds int, o *Options) error {
+func checkRounds(rounds int, o *generator.Options) error {
 	writesFiles := o.HistogramFile != "" || o.ProfileDir != ""
 	isOutOfRange := rounds < 1 || rounds > roundsMax
 	if isOutOfRange || (rounds > 1 && writesFiles) {
@@ -217,34 +227,34 @@ func (m *mode) command() *cobra.Command {
 	fs := cmd.Flags()
 	options := m.bindFlags(fs, nil)
 	fs.IntVar(&rounds, "rounds", rounds, roundsUsage)
-	return withWorkload(cmd, options, &out, func(ctx context.Context, o Options, stdout, stderr io.Writer) error {
+	return withWorkload(cmd, options, &out, func(ctx context.Context, o generator.Options, stdout, stderr io.Writer) error {
 		if err := checkRounds(rounds, &o); err != nil {
 			return err
 		}
 		if hdr := o.HistogramFile; hdr != "" && (hdr == out.jsonFile || hdr == out.htmlFile) {
 			return usageErrorf("--hdr %s: the file is already named for another report; give each report its own file", hdr)
 		}
-		var all runs
+		var all report.Runs
 		for i := range rounds {
-			rep, err := Run(ctx, o, stderr)
+			rep, err := generator.Run(ctx, o, stderr)
 			if err != nil {
 				return err
 			}
 			all.Rounds = append(all.Rounds, rep)
 			if rounds > 1 {
-				fmt.Fprintf(stderr, "run %d of %d: %s\n", i+1, rounds, rep.line())
+				fmt.Fprintf(stderr, "run %d of %d: %s\n", i+1, rounds, rep.Line())
 			}
 			if ctx.Err() != nil {
 				break
 			}
 		}
-		all.Spread = spreads(all.Rounds)
+		all.Spread = report.Spreads(all.Rounds)
 		var doc any = &all
 		if rounds == 1 {
 			doc = all.Rounds[0]
 		}
-		err := out.write(stdout, stderr, all.write, doc, func() *page { return pageOf(&all) })
-		return cmp.Or(err, failIf(len(all.failures()) > 0))
+		err := out.write(stdout, stderr, all.Write, doc, func() *report.Page { return report.PageOf(&all) })
+		return cmp.Or(err, failIf(len(all.Failures()) > 0))
 	})
 }
 
@@ -300,7 +310,7 @@ func (f reportFile) Set(path string) error {
 }
 
 // write writes the report in each requested format.
-func (out *outputs) write(stdout, stderr io.Writer, text func(w io.Writer, markdown bool), doc any, page func() *page) error {
+func (out *outputs) write(stdout, stderr io.Writer, text func(w io.Writer, markdown bool), doc any, page func() *report.Page) error {
 	var failed error
 	if out.json {
 		failed = writeJSON(stdout, doc)
@@ -312,7 +322,7 @@ func (out *outputs) write(stdout, stderr io.Writer, text func(w io.Writer, markd
 	}
 	return errors.Join(failed,
 		writeFile(out.jsonFile, func(w io.Writer) error { return writeJSON(w, doc) }),
-		writeFile(out.htmlFile, func(w io.Writer) error { return page().write(w) }))
+		writeFile(out.htmlFile, func(w io.Writer) error { return page().Write(w) }))
 }
 
 // writeFile does nothing if path is empty.
@@ -329,4 +339,15 @@ func writeFile(path string, write func(io.Writer) error) error {
 		return err
 	}
 	return errors.Join(write(f), f.Close())
+}
+
+// securityFlags adds the flags for credentials and TLS to fs. After parsing, the returned function
+// sets s.
+func securityFlags(fs *pflag.FlagSet, s *client.Security) func() error {
+	var flags client.Flags
+	flags.Add(fs)
+	return func() (err error) {
+		*s, err = flags.Security()
+		return err
+	}
 }

@@ -14,14 +14,18 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"peregrine/wire/client"
+	"peregrine/bench/generator"
+	"peregrine/bench/measure"
+	"peregrine/bench/report"
+	"peregrine/bench/workload"
 )
 
 // `bench neighbours` is a series of workloads. Each workload has up to three streams: a small
 // application, the same application on a control, and a neighbour that loads the broker.
 
 const (
-	// The default rates of the application. A message by gRPC costs the broker several times as much.
+	// The default rates of the application. A message by gRPC costs the broker several times as
+	// much.
 	applicationRate     = 2000
 	applicationGRPCRate = 500
 
@@ -29,22 +33,21 @@ const (
 	neighbourMiBMax = 1 << 18
 	// recordOverheadMax covers what a stored record has besides its body and its topic.
 	recordOverheadMax = 256
-	handshakeGap      = 5 * time.Millisecond
 )
 
 // Neighbour is a load that shares a broker with the small application of `bench neighbours`.
 type Neighbour struct {
 	Name, Title string
 
-	stream     func(*Options) // describes its stream; nil if it has no topic
+	stream     func(*generator.Options) // describes its stream; nil if it has no topic
 	handshakes bool
 }
 
 // Neighbours lists the neighbours in the order in which they run. It must not be modified.
 var Neighbours = []*Neighbour{
 	{Name: "none", Title: "no neighbour"},
-	{Name: "memory", Title: "a backlog read from memory", stream: reads(consumeRepeatedly, 100_000)},
-	{Name: coldNeighbour, Title: "a backlog read from disk", stream: reads(consumeOnce, 1_000_000)},
+	{Name: "memory", Title: "a backlog read from memory", stream: reads(generator.ConsumeRepeatedly, 100_000)},
+	{Name: coldNeighbour, Title: "a backlog read from disk", stream: reads(generator.ConsumeOnce, 1_000_000)},
 	{Name: "large", Title: "30 messages/s of 3 MB", stream: sends(1, 1, 3_000_000, 30)},
 	{Name: "handshakes", Title: "TLS handshakes, 5 ms apart", handshakes: true},
 	{Name: "pipelines", Title: "4 connections × 256 sends of 1 KiB", stream: sends(4, 256, 1024, 0)},
@@ -54,17 +57,17 @@ var Neighbours = []*Neighbour{
 // coldNeighbour finds the log evicted from the page cache.
 const coldNeighbour = "disk"
 
-func reads(kind consumeKind, backlog int) func(*Options) {
-	return func(o *Options) {
-		o.consumes = kind
+func reads(kind generator.ConsumeKind, backlog int) func(*generator.Options) {
+	return func(o *generator.Options) {
+		o.Consumes = kind
 		o.Connections = 0
 		o.Backlog = backlog
 	}
 }
 
-func sends(connections, inflight, size int, rate float64) func(*Options) {
-	return func(o *Options) {
-		o.consumes = consumeNothing
+func sends(connections, inflight, size int, rate float64) func(*generator.Options) {
+	return func(o *generator.Options) {
+		o.Consumes = generator.ConsumeNothing
 		o.Groups = 0
 		o.Filter = ""
 		o.Connections = connections
@@ -74,8 +77,8 @@ func sends(connections, inflight, size int, rate float64) func(*Options) {
 	}
 }
 
-var neighboursMode = mode{name: "neighbours", sends: true, consumes: true, change: func(o *Options) {
-	o.consumes = consumeArriving
+var neighboursMode = mode{name: "neighbours", sends: true, consumes: true, change: func(o *generator.Options) {
+	o.Consumes = generator.ConsumeArriving
 	o.Groups = 1
 	o.Size = 1024
 	o.Rate = applicationRate
@@ -113,7 +116,7 @@ The neighbours can slow down the broker's real clients. They are:
 		}
 		if !fs.Changed("rate") {
 			o.Rate = applicationRate
-			if o.Protocol == ProtocolGRPC {
+			if o.Protocol == workload.ProtocolGRPC {
 				o.Rate = applicationGRPCRate
 			}
 		}
@@ -130,12 +133,12 @@ The neighbours can slow down the broker's real clients. They are:
 	})
 }
 
-func (h *neighbourhood) bindFlags(fs *pflag.FlagSet) func() (Options, error) {
+func (h *neighbourhood) bindFlags(fs *pflag.FlagSet) func() (generator.Options, error) {
 	options := neighboursMode.bindFlags(fs, strings.Fields(`namesrv grpc-tls queues size size-mix compression connections inflight poisson
 		max-inflight batch keys key properties check-dispatch pull-connections pull-batch backlog delayed delay-level drain threads
 		probe-dir hdr encoding`))
 	fs.Lookup("rate").Usage = fmt.Sprintf("messages per second of the application; with gRPC the default is %d", applicationGRPCRate)
-	fs.Lookup("topic").Usage = "prefix of the topics; must begin with " + DefaultTopic
+	fs.Lookup("topic").Usage = "prefix of the topics; must begin with " + generator.DefaultTopic
 	fs.Lookup("topics").Usage = "number of topics of each neighbour"
 	fs.Lookup("groups").Usage = "consumer groups of each neighbour that reads a backlog"
 	fs.Lookup("filter").Usage = "for the neighbours that read a backlog: " + fs.Lookup("filter").Usage
@@ -152,21 +155,22 @@ func (h *neighbourhood) bindFlags(fs *pflag.FlagSet) func() (Options, error) {
 	return options
 }
 
-func (h *neighbourhood) check(o *Options) error {
+func (h *neighbourhood) check(o *generator.Options) error {
 	switch {
-	case !isBenchTopic(o.Topic):
-		return fmt.Errorf("--topic %s: must begin with %s", o.Topic, DefaultTopic)
+	case !generator.IsBenchTopic(o.Topic):
+		return fmt.Errorf("--topic %s: must begin with %s", o.Topic, generator.DefaultTopic)
 	case o.Rate == 0:
 		return errors.New("--rate 0: the application needs a rate")
-	case h.controlGRPC != "" && (h.control == "" || o.Protocol != ProtocolGRPC):
+	case h.controlGRPC != "" && (h.control == "" || o.Protocol != workload.ProtocolGRPC):
 		return errors.New("--control-grpc needs --control and --protocol grpc")
 	case h.control == o.Addr:
 		return errors.New("--control must be another broker than --addr")
 	}
-	return cmp.Or(within("rounds", h.rounds, 1, roundsMax), within("max-mib", h.maxMiB, neighbourMiBMin, neighbourMiBMax))
+	return cmp.Or(generator.CheckRange("rounds", h.rounds, 1, roundsMax),
+		generator.CheckRange("max-mib", h.maxMiB, neighbourMiBMin, neighbourMiBMax))
 }
 
-func (h *neighbourhood) selected(o *Options) (selected []*Neighbour, err error) {
+func (h *neighbourhood) selected(o *generator.Options) (selected []*Neighbour, err error) {
 	cannotRun := func(n *Neighbour) bool { return n.Name == coldNeighbour && (o.PID == 0 || h.commitLog == "") }
 	if len(h.only) == 0 {
 		return slices.DeleteFunc(slices.Clone(Neighbours), cannotRun), nil
@@ -185,7 +189,7 @@ func (h *neighbourhood) selected(o *Options) (selected []*Neighbour, err error) 
 }
 
 // namedStream returns the options of the flags, with a topic and a group that end in name.
-func namedStream(o Options, name string) Options {
+func namedStream(o generator.Options, name string) generator.Options {
 	o.Mode = name
 	o.Topic += "-" + name
 	o.Group += "_" + name
@@ -194,11 +198,11 @@ func namedStream(o Options, name string) Options {
 	return o
 }
 
-func applicationStream(o Options, name string) Options {
+func applicationStream(o generator.Options, name string) generator.Options {
 	o = namedStream(o, name)
 	o.Topics = 1
 	o.Queues = 4
-	o.Tags = DefaultOptions().Tags
+	o.Tags = generator.DefaultOptions().Tags
 	o.Groups = 1
 	o.Filter = ""
 	o.Connections = 1
@@ -211,9 +215,9 @@ func applicationStream(o Options, name string) Options {
 }
 
 // streamOf returns the stream of a neighbour that has a topic. The stream keeps within --max-mib.
-func (h *neighbourhood) streamOf(n *Neighbour, o Options) Options {
+func (h *neighbourhood) streamOf(n *Neighbour, o generator.Options) generator.Options {
 	o = namedStream(o, n.Name)
-	o.isNeighbour = true
+	o.IsNeighbour = true
 	o.Duration += o.Warmup
 	o.Warmup = 0
 	o.Rate = 0
@@ -231,32 +235,33 @@ func (h *neighbourhood) streamOf(n *Neighbour, o Options) Options {
 }
 
 // measureAll returns the completed runs even with an error.
-func (h *neighbourhood) measureAll(ctx context.Context, o Options, selected []*Neighbour, notes io.Writer) (*NeighboursReport, error) {
+func (h *neighbourhood) measureAll(ctx context.Context, o generator.Options, selected []*Neighbour, notes io.Writer) (*NeighboursReport,
+	error) {
 	rep := &NeighboursReport{Addr: cmp.Or(o.GRPCAddr, o.Addr), Control: cmp.Or(h.controlGRPC, h.control, "a local relay, read by pulls"),
 		Protocol: o.Protocol, Rate: o.Rate}
-	applications := []Options{applicationStream(o, "small"), applicationStream(o, "control")}
+	applications := []generator.Options{applicationStream(o, "small"), applicationStream(o, "control")}
 	applications[0].PID = o.PID
 	applications[1].Addr = h.control
 	applications[1].GRPCAddr = h.controlGRPC
-	defer cleanUpStreams(applications, notes)()
-	workloads := map[*Neighbour][]Options{}
+	defer generator.CleanUpStreams(applications, notes)()
+	workloads := map[*Neighbour][]generator.Options{}
 	for _, n := range selected {
 		workloads[n] = slices.Clone(applications)
 		if n.stream == nil {
 			continue
 		}
 		stream := h.streamOf(n, o)
-		if err := expectWorkload(stream); err != nil { // before the first neighbour runs
+		if err := generator.ExpectWorkload(stream); err != nil { // before the first neighbour runs
 			return rep, err
 		}
-		defer stream.cleanUpLater(notes)()
+		defer stream.CleanUpLater(notes)()
 		workloads[n] = append(workloads[n], stream)
 	}
 	for round := range h.rounds {
 		for _, n := range selected {
 			result, err := h.measure(ctx, n, slices.Clone(workloads[n]), o.ProfileDir, notes)
 			if ctx.Err() != nil {
-				return rep, errInterrupted
+				return rep, generator.ErrInterrupted
 			}
 			if err != nil {
 				return rep, fmt.Errorf("beside %s: %w", n.Title, err)
@@ -268,15 +273,16 @@ func (h *neighbourhood) measureAll(ctx context.Context, o Options, selected []*N
 	return rep, nil
 }
 
-// measure runs one workload, whose streams are the application, its control and perhaps a neighbour.
-func (h *neighbourhood) measure(ctx context.Context, n *Neighbour, streams []Options, profileDir string, notes io.Writer) (
+// measure runs one workload, whose streams are the application, its control and perhaps a
+// neighbour.
+func (h *neighbourhood) measure(ctx context.Context, n *Neighbour, streams []generator.Options, profileDir string, notes io.Writer) (
 	*NeighbourRun, error) {
 	small, control := &streams[0], &streams[1]
 	if profileDir != "" {
 		small.ProfileDir = filepath.Join(profileDir, n.Name)
 	}
 	if h.control == "" {
-		stop, err := relayFor(control)
+		stop, err := generator.RelayFor(control)
 		if err != nil {
 			return nil, err
 		}
@@ -285,22 +291,22 @@ func (h *neighbourhood) measure(ctx context.Context, n *Neighbour, streams []Opt
 
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	handshakes := make(chan NeighbourLoad, 1)
+	handshakes := make(chan report.NeighbourLoad, 1)
 	restore := func() {}
 	defer func() { restore() }()
 	small.Started = func() {
-		restore = isolateThreads()
+		restore = generator.IsolateThreads()
 		if n.handshakes {
-			go func() { handshakes <- shakeHands(ctx, small) }()
+			go func() { handshakes <- generator.ShakeHands(ctx, small) }()
 		}
 		if n.Name != coldNeighbour {
 			return
 		}
-		if err := EvictLog(small.PID, h.commitLog); err != nil {
+		if err := measure.EvictLog(small.PID, h.commitLog); err != nil {
 			cancel(fmt.Errorf("evicting the log from the page cache: %w", err))
 		}
 	}
-	rep, err := runStreams(ctx, n.Name, streams, notes)
+	rep, err := generator.RunStreams(ctx, n.Name, streams, notes)
 	if err := cmp.Or(context.Cause(ctx), err); err != nil {
 		return nil, err
 	}
@@ -312,21 +318,4 @@ func (h *neighbourhood) measure(ctx context.Context, n *Neighbour, streams []Opt
 		result.Neighbour = <-handshakes
 	}
 	return result, nil
-}
-
-// relayFor starts a relay that stores nothing, and points the stream to it. If the relay fails, the
-// stream reports its lost connections.
-func relayFor(stream *Options) (stop func(), _ error) {
-	relay, err := newRelay("127.0.0.1:0", "")
-	if err != nil {
-		return nil, err
-	}
-	// An interrupt does not stop the relay, so that the stream gets its last responses.
-	ctx, stop := context.WithCancel(context.Background())
-	go func() { _ = relay.serve(ctx) }()
-	stream.Addr = relay.addr
-	stream.Protocol = ProtocolPull
-	stream.Security = client.Security{}
-	stream.cleanup = nil
-	return stop, nil
 }

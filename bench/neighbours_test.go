@@ -4,30 +4,18 @@ import (
 	"io"
 	"strings"
 	"testing"
-	"time"
 
+	"peregrine/bench/report"
 	"peregrine/internal/exit"
-	"peregrine/internal/testutil"
 )
-
-func TestOnlyMessagesThatWereDueBesideTheNeighbourCount(t *testing.T) {
-	neighbour := &run{startNs: 1e9, opts: Options{Duration: 5 * time.Second}}
-	small := &run{warmNs: 2e9, neighbour: neighbour}
-	counted := func() []bool {
-		return []bool{small.measures(2e9 - 1), small.measures(2e9), small.measures(4e9), small.measures(6e9)}
-	}
-	testutil.Equal(t, "the messages beside a neighbour that lasts", counted(), []bool{false, true, true, false})
-	neighbour.limitNs.Store(4e9)
-	testutil.Equal(t, "the messages beside a neighbour that has reached its limit", counted(), []bool{false, true, false, false})
-}
 
 func TestNeighbourRatiosAreTakenWithinEachRound(t *testing.T) {
 	result := func(ns int64, errors uint64) ApplicationResult {
-		return ApplicationResult{Delivery: &Latency{Count: 1, P50Ns: ns, P99Ns: 100, MaxNs: 10 * ns}, Errors: errors}
+		return ApplicationResult{Delivery: &report.Latency{Count: 1, P50Ns: ns, P99Ns: 100, MaxNs: 10 * ns}, Errors: errors}
 	}
 	var rep NeighboursReport
 	for own, control := range map[int64]int64{20: 10, 30: 5, 80: 40} {
-		load := NeighbourLoad{Rate: 30}
+		load := report.NeighbourLoad{Rate: 30}
 		rep.add(&NeighbourRun{Name: "large", Application: result(own, 1), Control: result(control, 0), Neighbour: load}, 0)
 	}
 	var out strings.Builder
@@ -39,8 +27,8 @@ func TestNeighbourRatiosAreTakenWithinEachRound(t *testing.T) {
 }
 
 func TestNeighbourThatLosesAMessageFailsTheRun(t *testing.T) {
-	served := ApplicationResult{Delivery: &Latency{Count: 1}}
-	load := NeighbourLoad{Rate: 30, Errors: 1, mishandled: "1 lost message"}
+	served := ApplicationResult{Delivery: &report.Latency{Count: 1}}
+	load := report.NeighbourLoad{Rate: 30, Errors: 1, Mishandled: "1 lost message"}
 	var rep NeighboursReport
 	rep.add(&NeighbourRun{Name: "disk", Application: served, Control: served, Neighbour: load}, 0)
 	if want := "disk: the neighbour had 1 lost message"; strings.Join(rep.Failures, "; ") != want {

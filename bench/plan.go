@@ -15,41 +15,46 @@ import (
 	"github.com/spf13/pflag"
 
 	"peregrine/bench/cpuprofile"
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
+	"peregrine/bench/requests"
 	"peregrine/internal/stagetime"
 )
 
 // capacity is the result of `bench plan`: what a broker needs for a workload at a rate.
 type capacity struct {
-	Conditions Conditions `json:"conditions"`
-	Rate       float64    `json:"rate"`    // that was asked for, in messages/s
-	Reached    float64    `json:"reached"` // messages/s
+	Conditions report.Conditions `json:"conditions"`
+	Rate       float64           `json:"rate"`    // that was asked for, in messages/s
+	Reached    float64           `json:"reached"` // messages/s
 	// Limit is set if the rate was not reached. The figures are then for Reached, without
 	// Calculated.
-	Limit *Limit `json:"limit,omitempty"`
+	Limit *report.Limit `json:"limit,omitempty"`
 
 	// These are measured.
-	Cores      *float64          `json:"cores,omitempty"` // that the broker has used
-	Busy       map[Stage]float64 `json:"busy,omitempty"`  // see BrokerCPU.Busy
-	Response   *Latency          `json:"response"`
-	Delivery   *Latency          `json:"delivery,omitempty"`
-	NetworkIn  float64           `json:"networkIn"` // see Report
-	NetworkOut float64           `json:"networkOut"`
+	Cores      *float64                 `json:"cores,omitempty"` // that the broker has used
+	Busy       map[report.Stage]float64 `json:"busy,omitempty"`  // see BrokerCPU.Busy
+	Response   *report.Latency          `json:"response"`
+	Delivery   *report.Latency          `json:"delivery,omitempty"`
+	NetworkIn  float64                  `json:"networkIn"` // see Report
+	NetworkOut float64                  `json:"networkOut"`
 	// DiskOperations and DiskBandwidth are per second, as the device of the log has counted them.
-	DiskOperations  *float64            `json:"diskOperations,omitempty"`
-	DiskBandwidth   *float64            `json:"diskBandwidth,omitempty"`
-	Streams         []StreamReport      `json:"streams,omitempty"`         // of a workload file
-	LogBytes        float64             `json:"logBytes"`                  // CommitLog growth per message
-	ConnectionBytes *float64            `json:"connectionBytes,omitempty"` // anonymous memory of an idle connection; needs --pid
-	QueueMemory     *float64            `json:"queueMemory,omitempty"`     // anonymous memory of a queue with a message
-	Profile         *cpuprofile.Profile `json:"profile,omitempty"`
+	DiskOperations  *float64              `json:"diskOperations,omitempty"`
+	DiskBandwidth   *float64              `json:"diskBandwidth,omitempty"`
+	Streams         []report.StreamReport `json:"streams,omitempty"`         // of a workload file
+	LogBytes        float64               `json:"logBytes"`                  // CommitLog growth per message
+	ConnectionBytes *float64              `json:"connectionBytes,omitempty"` // anonymous memory of an idle connection; needs --pid
+	QueueMemory     *float64              `json:"queueMemory,omitempty"`     // anonymous memory of a queue with a message
+	Profile         *cpuprofile.Profile   `json:"profile,omitempty"`
 
 	Calculated *calculation `json:"calculated,omitempty"`
 	Warnings   []string     `json:"warnings,omitempty"`
 	Failures   []string     `json:"failures,omitempty"`
 
-	load     *Report         // of all streams together
-	workload *WorkloadReport // nil without a file
-	target   time.Duration   // --p99, or 0
+	load     *report.Report         // of all streams together
+	workload *report.WorkloadReport // nil without a file
+	target   time.Duration          // --p99, or 0
+
+	hasMissedTarget bool
 }
 
 // calculation holds what follows from the measured figures, the flags and the broker's settings.
@@ -76,8 +81,8 @@ type calculation struct {
 	AreCoresMinimum  bool    `json:"areCoresMinimum"`
 	NeedsMemoryBytes float64 `json:"needsMemoryBytes"`
 	NeedsDiskBytes   float64 `json:"needsDiskBytes"`
-	// NeedsOperations is the IOPS of the disk, or 0 if the device was not counted. Without --p99, and
-	// with ASYNC_FLUSH, it is the device's count.
+	// NeedsOperations is the IOPS of the disk, or 0 if the device was not counted. Without --p99,
+	// and with ASYNC_FLUSH, it is the device's count.
 	NeedsOperations float64 `json:"needsOperations"`
 	// Resources has each resource of the broker's machine whose size is known, the fullest first.
 	Resources []resource `json:"resources"`
@@ -103,8 +108,8 @@ const (
 )
 
 // planMode has the defaults of an ordinary application on the official clients.
-var planMode = mode{name: "plan", sends: true, consumes: true, change: func(o *Options) {
-	o.consumes = consumeArriving
+var planMode = mode{name: "plan", sends: true, consumes: true, change: func(o *generator.Options) {
+	o.Consumes = generator.ConsumeArriving
 	o.Groups = 1
 	o.Size = 1024
 	o.Keys = true
@@ -154,7 +159,7 @@ many connections and creates a temporary topic with many queues. Avoid running i
 			return usageErrorf("%v", err)
 		}
 		out.keepWithProfiles(o.ProfileDir)
-		defer cleanUpStreams(streams, stderr)()
+		defer generator.CleanUpStreams(streams, stderr)()
 		if err := c.measure(ctx, name, streams, given, stderr); err != nil {
 			return err
 		}
@@ -163,9 +168,9 @@ many connections and creates a temporary topic with many queues. Avoid running i
 }
 
 // plannedStreams returns the workload of the arguments. Its name is "" if it comes from the flags.
-func plannedStreams(args []string, o Options, fs *pflag.FlagSet) (name string, _ []Options, _ error) {
+func plannedStreams(args []string, o generator.Options, fs *pflag.FlagSet) (name string, _ []generator.Options, _ error) {
 	if len(args) == 0 {
-		return "", []Options{o}, nil
+		return "", []generator.Options{o}, nil
 	}
 	if len(args) > 1 {
 		return "", nil, usageErrorf("unexpected argument %q (see --help)", args[1])
@@ -183,7 +188,7 @@ func plannedStreams(args []string, o Options, fs *pflag.FlagSet) (name string, _
 }
 
 // peakOf returns the phase with the highest rate, and that rate.
-func peakOf(streams []Options) (phase int, rate float64) {
+func peakOf(streams []generator.Options) (phase int, rate float64) {
 	for i := range max(len(streams[0].Shape), 1) {
 		sum := 0.0
 		for _, o := range streams {
@@ -214,51 +219,51 @@ func (k *calculation) check(rate float64) error {
 	return nil
 }
 
-func (c *capacity) measure(ctx context.Context, name string, streams []Options, given calculation, notes io.Writer) error {
+func (c *capacity) measure(ctx context.Context, name string, streams []generator.Options, given calculation, notes io.Writer) error {
 	o := &streams[0]
-	if err := expectWorkload(*o); err != nil {
+	if err := generator.ExpectWorkload(*o); err != nil {
 		return err
 	}
 	if err := expectMaster(o); err != nil {
 		return err
 	}
 	if o.PID != 0 {
-		if err := expectProcess("pid", o.PID, o.Addr); err != nil {
+		if err := generator.ExpectProcess("pid", o.PID, o.Addr); err != nil {
 			return err
 		}
 		c.measureMemory(ctx, *o, notes) // first, because the run leaves free memory that would be reused
 	}
-	before, err := describeBroker(o)
+	before, err := generator.DescribeBroker(o)
 	if err != nil {
 		return err
 	}
-	stopSampling := sampleBroker(o)
+	stopSampling := generator.SampleBroker(o)
 	reports, err := c.run(ctx, name, streams, notes)
 	samples := stopSampling()
 	if ctx.Err() != nil {
-		return errInterrupted
+		return generator.ErrInterrupted
 	}
 	if err != nil {
 		return err
 	}
-	after, err := describeBroker(o)
+	after, err := generator.DescribeBroker(o)
 	if err != nil {
 		return err
 	}
 	c.takePeak(streams, reports, samples)
-	c.LogBytes = (after.number(logEndKey, 0) - before.number(logEndKey, 0)) / float64(max(c.load.stored, 1))
+	c.LogBytes = (after.Number(generator.LogEndKey, 0) - before.Number(generator.LogEndKey, 0)) / float64(max(c.load.Stored, 1))
 	if len(c.Failures) == 0 {
 		c.Calculated = &given
 		c.calculate(streams, after)
-		c.calculateOperations(streams, reports, after)
 	}
 	c.judge(reports)
+	c.calculateOperations(streams, reports, after)
 	return nil
 }
 
 // expectMaster fails for a slave, which would pass the load on, and report its own idle machine.
-func expectMaster(o *Options) error {
-	broker, err := describeBroker(o)
+func expectMaster(o *generator.Options) error {
+	broker, err := generator.DescribeBroker(o)
 	if err == nil && broker["brokerActive"] == "false" {
 		err = fmt.Errorf(`%s is a slave; give --addr the master, which "peregrine cluster" shows. The plan is for its replicas too`, o.Addr)
 	}
@@ -266,22 +271,23 @@ func expectMaster(o *Options) error {
 }
 
 // run returns the report of each stream.
-func (c *capacity) run(ctx context.Context, name string, streams []Options, notes io.Writer) (reports []*Report, err error) {
+func (c *capacity) run(ctx context.Context, name string, streams []generator.Options, notes io.Writer) (reports []*report.Report,
+	err error) {
 	if name == "" {
-		rep, err := Run(ctx, streams[0], notes)
+		rep, err := generator.Run(ctx, streams[0], notes)
 		if err != nil {
 			return nil, err
 		}
 		c.take(rep)
 		c.checkStream(rep, &streams[0], "")
-		return []*Report{rep}, nil
+		return []*report.Report{rep}, nil
 	}
-	c.workload, err = runStreams(ctx, name, streams, notes)
+	c.workload, err = generator.RunStreams(ctx, name, streams, notes)
 	if err != nil {
 		return nil, err
 	}
 	c.Streams = c.workload.Streams
-	c.take(&c.workload.whole)
+	c.take(&c.workload.Whole)
 	for i, s := range c.Streams {
 		s.BrokerCPU = c.workload.BrokerCPU // for the limit
 		c.checkStream(s.Report, &streams[i], "stream "+s.Name+": ")
@@ -292,9 +298,9 @@ func (c *capacity) run(ctx context.Context, name string, streams []Options, note
 }
 
 // takePeak measures the disk during the peak. With phases, it does the same for the cores.
-func (c *capacity) takePeak(streams []Options, reports []*Report, samples brokerSamples) {
+func (c *capacity) takePeak(streams []generator.Options, reports []*report.Report, samples generator.BrokerSamples) {
 	o := &streams[0]
-	from, length := reports[0].began.Add(o.Warmup), o.Duration
+	from, length := reports[0].Began.Add(o.Warmup), o.Duration
 	if peak, _ := peakOf(streams); o.Shape != nil {
 		from = from.Add(time.Duration(reports[0].Phases[peak].Second) * time.Second)
 		length = o.Shape[peak].Duration
@@ -302,19 +308,20 @@ func (c *capacity) takePeak(streams []Options, reports []*Report, samples broker
 		for _, rep := range reports {
 			c.Reached += rep.Phases[peak].Rate
 		}
-		if ns := samples.rate(cpuKey, from, length); ns != nil {
+		if ns := samples.Rate(generator.CPUKey, from, length); ns != nil {
 			c.Cores = new(*ns / 1e9)
 		}
 	}
-	c.DiskOperations = samples.rate("peregrineDiskOperations", from, length)
-	c.DiskBandwidth = samples.rate("peregrineDiskBytes", from, length)
+	c.DiskOperations = samples.Rate("peregrineDiskOperations", from, length)
+	c.DiskBandwidth = samples.Rate("peregrineDiskBytes", from, length)
 }
 
 // judge adds a failure for each reason for which the workload does not fit.
-func (c *capacity) judge(reports []*Report) {
+func (c *capacity) judge(reports []*report.Report) {
 	for _, r := range cmp.Or(c.Calculated, &calculation{}).Resources {
 		if r.Share > 1 {
-			c.Failures = append(c.Failures, fmt.Sprintf("the workload does not fit: it needs %s of the %s", percent(r.Share), r.Name))
+			c.Failures = append(c.Failures, fmt.Sprintf("the workload does not fit: it needs %s of the %s", report.Percent(r.Share),
+				r.Name))
 		}
 	}
 	for _, rep := range reports {
@@ -329,14 +336,15 @@ func (c *capacity) judge(reports []*Report) {
 			where = " of the stream " + rep.Conditions.Command + where
 		}
 		if c.target > 0 && worst.P99Ns > int64(c.target) {
+			c.hasMissedTarget = true
 			c.Failures = append(c.Failures, fmt.Sprintf("the workload does not fit: the %s p99%s is %s, and --p99 is %v", what, where,
-				short(worst.P99Ns), c.target))
+				report.Duration(worst.P99Ns), c.target))
 		}
 	}
 }
 
 // take copies the figures of the run.
-func (c *capacity) take(rep *Report) {
+func (c *capacity) take(rep *report.Report) {
 	c.load = rep
 	c.Conditions = rep.Conditions
 	c.Reached = rep.Rate
@@ -344,35 +352,35 @@ func (c *capacity) take(rep *Report) {
 	c.NetworkIn = rep.NetworkIn
 	c.NetworkOut = rep.NetworkOut
 	c.Profile = rep.Profile
-	c.Busy = rep.busy()
+	c.Busy = rep.Busy()
 	if rep.BrokerCPU != nil {
 		c.Cores = &rep.BrokerCPU.Cores
 	}
 	c.Warnings = append(c.Warnings, rep.Warnings...)
-	c.Delivery = cmp.Or(rep.Consume, &ConsumeResult{}).Delivery
+	c.Delivery = cmp.Or(rep.Consume, &report.ConsumeResult{}).Delivery
 }
 
 // checkStream decides whether a stream has reached its rate. Its failures begin with prefix.
-func (c *capacity) checkStream(rep *Report, o *Options, prefix string) {
+func (c *capacity) checkStream(rep *report.Report, o *generator.Options, prefix string) {
 	for _, failure := range rep.Failures {
 		// A late generator spoils only the latencies, and the run has a warning about that.
-		if failure != rep.lagFailure {
+		if failure != rep.LagFailure {
 			c.Failures = append(c.Failures, prefix+failure)
 		}
 	}
 	if rep.Consume != nil {
-		due := rep.Rate * float64(o.Groups) * float64(o.selectionOf(0, 0).count(0, amounts)) / amounts
+		due := rep.Rate * float64(o.Groups) * float64(o.SelectionOf(0, 0).Count(0, requests.Amounts)) / requests.Amounts
 		// With few messages, chance decides how many of them match the filter, but none is then
 		// late.
 		areLate := float64(rep.Consume.Delivery.P99Ns) > (1-consumedShareMin)*float64(o.Duration)
-		if rep.received() < consumedShareMin*due && areLate && o.Delay == 0 { // the last timers are due after the run
-			rep.haveConsumersLagged = true
+		if rep.ReceivedRate() < consumedShareMin*due && areLate && o.Delay == 0 { // the last timers are due after the run
+			rep.HaveConsumersLagged = true
 			c.Failures = append(c.Failures, fmt.Sprintf("%sthe consumers fall behind: %.0f of %.0f messages/s", prefix,
-				rep.received(), due))
+				rep.ReceivedRate(), due))
 		}
 	}
-	if rep.hasMissedRate || rep.haveConsumersLagged {
-		c.Limit = rep.limit()
+	if rep.HasMissedRate || rep.HaveConsumersLagged {
+		c.Limit = rep.FindLimit()
 	}
 }
 
@@ -385,7 +393,7 @@ type diskLimit struct {
 
 // forecastDisk calculates when the disk reaches the first limit at which the broker acts, as
 // store/diskspace.go sets it. A disk that --disk describes is empty.
-func (k *calculation) forecastDisk(broker brokerState) {
+func (k *calculation) forecastDisk(broker generator.BrokerState) {
 	limit := diskLimit{"diskSpaceCleanForciblyRatio", 85, 8, "early deletion starts"}
 	if broker["cleanFileForciblyEnable"] == "false" {
 		limit = diskLimit{"diskSpaceWarningLevelRatio", 90, 4, "sends are rejected"}
@@ -393,12 +401,12 @@ func (k *calculation) forecastDisk(broker brokerState) {
 	used := 0.0
 	k.DiskFreeBytes = k.DiskBytes
 	if k.DiskBytes == 0 {
-		used, k.DiskFreeBytes = broker.disk()
+		used, k.DiskFreeBytes = broker.Disk()
 		k.DiskBytes = used + k.DiskFreeBytes
 	}
-	ratio := broker.number(limit.key, limit.autoPercent) / 100
+	ratio := broker.Number(limit.key, limit.autoPercent) / 100
 	room := k.DiskBytes*ratio - used
-	k.diskRule = limit.effect + " at " + percent(ratio)
+	k.diskRule = limit.effect + " at " + report.Percent(ratio)
 	if broker[limit.key] == "auto" {
 		room = max(room, k.DiskFreeBytes-limit.autoFloorGiB*(1<<30))
 		k.diskRule += fmt.Sprintf(" and under %v GiB free", limit.autoFloorGiB)
@@ -406,7 +414,7 @@ func (k *calculation) forecastDisk(broker brokerState) {
 	k.DiskDays = max(room, 0) / k.DiskPerDay
 }
 
-func (c *capacity) calculate(streams []Options, broker brokerState) {
+func (c *capacity) calculate(streams []generator.Options, broker generator.BrokerState) {
 	k := c.Calculated
 	k.QueueBytes = queueUnitBytes
 	var usualRate, keys float64
@@ -421,7 +429,7 @@ func (c *capacity) calculate(streams []Options, broker brokerState) {
 		}
 	}
 	if broker["messageIndexEnable"] != "false" {
-		slotsPerItem := broker.number("maxHashSlotNum", 5_000_000) / broker.number("maxIndexNum", 20_000_000)
+		slotsPerItem := broker.Number("maxHashSlotNum", 5_000_000) / broker.Number("maxIndexNum", 20_000_000)
 		k.IndexBytes = keys / usualRate * (indexItemBytes + indexSlotBytes*slotsPerItem)
 	}
 	perMessage := c.LogBytes + k.QueueBytes + k.IndexBytes
@@ -430,38 +438,21 @@ func (c *capacity) calculate(streams []Options, broker brokerState) {
 	k.DiskRate = perMessage * c.Rate
 	k.DiskPerDay = perMessage * k.AverageRate * secondsPerDay
 	k.PageCacheBytes = k.DiskRate * k.Lag.Seconds()
-	k.DiskRatio = broker.number("diskMaxUsedSpaceRatio", 75) / 100
+	k.DiskRatio = broker.Number("diskMaxUsedSpaceRatio", 75) / 100
 	k.forecastDisk(broker)
-	k.ReservedDays = broker.number("fileReservedTime", 72) / 24
+	k.ReservedDays = broker.Number("fileReservedTime", 72) / 24
 	k.NeedsDiskBytes = k.DiskPerDay * k.ReservedDays / k.DiskRatio
 	k.NeedsMemoryBytes = processBytes + k.PageCacheBytes
 	if c.Cores != nil {
 		k.NeedsCores = coresFor(*c.Cores, c.Busy)
-		k.AreCoresMinimum = c.load.fullest().share > 0.5
+		k.AreCoresMinimum = c.load.Fullest().Share > 0.5
 	}
 	c.rankResources(broker)
 }
 
-func (c *capacity) calculateOperations(streams []Options, reports []*Report, broker brokerState) {
-	if c.DiskOperations == nil {
-		return
-	}
-	k := c.Calculated
-	k.NeedsOperations = math.Ceil(*c.DiskOperations)
-	if c.target == 0 || broker["flushDiskType"] != "SYNC_FLUSH" {
-		return
-	}
-	var usual time.Duration
-	for _, rep := range reports {
-		latency, _ := rep.MainLatency()
-		usual = max(usual, time.Duration(latency.P50Ns))
-	}
-	k.NeedsOperations = operationsFor(streams, c.target, usual, k.ReplicaRate, k.NeedsOperations)
-}
-
 // coresFor returns the size of a machine whose cores and event loops are both at most half busy. A
 // broker starts one event loop for every two cores.
-func coresFor(usedCores float64, busy map[Stage]float64) float64 {
+func coresFor(usedCores float64, busy map[report.Stage]float64) float64 {
 	const headroom, coresPerLoop = 2, 2
 	usedLoops := 0.0
 	for stage, share := range busy {
@@ -472,18 +463,18 @@ func coresFor(usedCores float64, busy map[Stage]float64) float64 {
 	return max(math.Ceil(headroom*usedCores), coresPerLoop*math.Ceil(headroom*usedLoops))
 }
 
-func (c *capacity) rankResources(broker brokerState) {
+func (c *capacity) rankResources(broker generator.BrokerState) {
 	k := c.Calculated
 	add := func(name string, used, size float64) {
 		if used > 0 && size > 0 {
 			k.Resources = append(k.Resources, resource{name, used / size})
 		}
 	}
-	fullest := c.load.fullest()
-	add(fullest.title, fullest.share, 1)
-	add("cores", *cmp.Or(c.Cores, new(0.0)), broker.number("peregrineCores", 0))
-	add("memory", k.NeedsMemoryBytes, broker.number("peregrineMemoryBytes", 0))
+	fullest := c.load.Fullest()
+	add(fullest.Title, fullest.Share, 1)
+	add("cores", *cmp.Or(c.Cores, new(0.0)), broker.Number("peregrineCores", 0))
+	add("memory", k.NeedsMemoryBytes, broker.Number("peregrineMemoryBytes", 0))
 	add("disk space", k.NeedsDiskBytes, k.DiskBytes)
-	add("disk throughput", *cmp.Or(c.DiskBandwidth, &k.DiskRate), cmp.Or(c.Conditions.Probe, &Probe{}).WriteRate)
+	add("disk throughput", *cmp.Or(c.DiskBandwidth, &k.DiskRate), cmp.Or(c.Conditions.Probe, &report.Probe{}).WriteRate)
 	slices.SortStableFunc(k.Resources, func(a, b resource) int { return cmp.Compare(b.Share, a.Share) })
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
 	"peregrine/bench/workload"
 	"peregrine/internal/testutil"
 )
@@ -25,16 +27,17 @@ func TestDiskFillsFromItsFreeSpace(t *testing.T) {
 		{20 * gib, "auto", "", "auto", "17.0 days; early deletion starts at 85 % and under 8 GiB free"},
 	} {
 		k := calculation{DiskBytes: c.given, DiskPerDay: gib}
-		k.forecastDisk(brokerState{"commitLogDirCapacity": "Total : 200.0 GiB, Free : 50.0 GiB.", "diskSpaceCleanForciblyRatio": c.ratio,
-			"diskSpaceWarningLevelRatio": "auto", "cleanFileForciblyEnable": c.deletes, "peregrineUsableBytes": c.usable})
+		k.forecastDisk(generator.BrokerState{"commitLogDirCapacity": "Total : 200.0 GiB, Free : 50.0 GiB.",
+			"diskSpaceCleanForciblyRatio": c.ratio,
+			"diskSpaceWarningLevelRatio":  "auto", "cleanFileForciblyEnable": c.deletes, "peregrineUsableBytes": c.usable})
 		testutil.Equal(t, fmt.Sprint(c), fmt.Sprintf("%.1f days; %s", k.DiskDays, k.diskRule), c.want)
 	}
 }
 
 func TestPlanFailsForEachReasonThatAWorkloadDoesNotFit(t *testing.T) {
-	quick, slow := &Latency{P99Ns: 2e6}, &Latency{P99Ns: 30e6}
-	rep := &Report{Conditions: Conditions{Command: "orders"}, Consume: &ConsumeResult{Delivery: quick},
-		Phases: []PhaseResult{{Name: "usual", Delivery: quick}, {Name: "burst", Delivery: slow}}}
+	quick, slow := &report.Latency{P99Ns: 2e6}, &report.Latency{P99Ns: 30e6}
+	rep := &report.Report{Conditions: report.Conditions{Command: "orders"}, Consume: &report.ConsumeResult{Delivery: quick},
+		Phases: []report.PhaseResult{{Name: "usual", Delivery: quick}, {Name: "burst", Delivery: slow}}}
 	for _, c := range []struct {
 		target time.Duration
 		share  float64
@@ -46,9 +49,9 @@ func TestPlanFailsForEachReasonThatAWorkloadDoesNotFit(t *testing.T) {
 		{time.Millisecond, 0.5, []string{"the workload does not fit: the delivery p99 of the stream orders in the phase burst " +
 			"is 30.0 ms, and --p99 is 1ms"}},
 	} {
-		plan := capacity{target: c.target, workload: &WorkloadReport{},
+		plan := capacity{target: c.target, workload: &report.WorkloadReport{},
 			Calculated: &calculation{Resources: []resource{{"disk space", c.share}}}}
-		plan.judge([]*Report{rep})
+		plan.judge([]*report.Report{rep})
 		testutil.Equal(t, fmt.Sprint(c.target, c.share), plan.Failures, c.want)
 	}
 }
@@ -56,13 +59,41 @@ func TestPlanFailsForEachReasonThatAWorkloadDoesNotFit(t *testing.T) {
 func TestPlanMeasuresTheDiskDuringThePeak(t *testing.T) {
 	began := time.Unix(1000, 0)
 	shape := workload.Shape{{Duration: 2 * time.Second, From: 1, To: 1}, {Duration: 2 * time.Second, From: 5, To: 5}}
-	rep := &Report{began: began, Phases: []PhaseResult{{Rate: 100}, {Second: 2, Rate: 500}}}
-	var samples brokerSamples
+	rep := &report.Report{Began: began, Phases: []report.PhaseResult{{Rate: 100}, {Second: 2, Rate: 500}}}
+	var samples generator.BrokerSamples
 	for second, count := range []int{1, 10, 20, 30, 330, 630, 640} {
-		samples = append(samples, brokerSample{began.Add(time.Duration(second) * time.Second),
-			brokerState{"peregrineDiskOperations": fmt.Sprint(count)}})
+		samples = append(samples, generator.BrokerSample{At: began.Add(time.Duration(second) * time.Second),
+			Info: generator.BrokerState{"peregrineDiskOperations": fmt.Sprint(count)}})
 	}
 	var c capacity
-	c.takePeak([]Options{{Rate: 100, Warmup: time.Second, Shape: shape}}, []*Report{rep}, samples)
+	c.takePeak([]generator.Options{{Rate: 100, Warmup: time.Second, Shape: shape}}, []*report.Report{rep}, samples)
 	testutil.Equal(t, "the rate, operations and bandwidth", fmt.Sprint(c.Reached, *c.DiskOperations, c.DiskBandwidth), "500 300 <nil>")
+}
+
+func TestPlannedOperationsFollowFromTheTarget(t *testing.T) {
+	const ms = time.Millisecond
+	normal := generator.Options{Rate: 1000}
+	for name, c := range map[string]struct {
+		stream    generator.Options
+		target    time.Duration
+		flush     string
+		hasMissed bool
+		want      float64
+	}{
+		"no target":                 {normal, 0, "SYNC_FLUSH", false, 1000},
+		"a loose target":            {normal, 22 * ms, "SYNC_FLUSH", false, 410},
+		"no wait for the disk":      {normal, 22 * ms, "ASYNC_FLUSH", false, 1000},
+		"a tight target":            {normal, 6 * ms, "SYNC_FLUSH", false, 1000},
+		"a device that is too slow": {normal, 6 * ms, "SYNC_FLUSH", true, 2010},
+		"a target below the median": {normal, ms, "SYNC_FLUSH", true, 1000},
+		"transactions":              {generator.Options{Rate: 1000, Kind: workload.Transactional}, 22 * ms, "SYNC_FLUSH", false, 810},
+		"blocking producers": {generator.Options{Rate: 1000, Kind: workload.Ordered, Connections: 8}, time.Second, "SYNC_FLUSH",
+			false, 510},
+	} {
+		plan := capacity{target: c.target, hasMissedTarget: c.hasMissed, DiskOperations: new(1000.0),
+			Calculated: &calculation{ReplicaRate: 10 * bytesPerOperation}}
+		trial := &report.Report{Response: &report.Latency{P50Ns: int64(2 * ms)}}
+		plan.calculateOperations([]generator.Options{c.stream}, []*report.Report{trial}, generator.BrokerState{"flushDiskType": c.flush})
+		testutil.Equal(t, "the operations for "+name, plan.Calculated.NeedsOperations, c.want)
+	}
 }

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"strings"
 	"time"
 
+	"peregrine/bench/generator"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -18,31 +18,31 @@ const (
 	planQueues      = 1000
 	planMemoryDelay = time.Second // wait before reading memory usage
 	planGrowthMin   = 2 << 20     // smaller growth suggests reuse of freed memory
-	planTopic       = DefaultTopic + "PlanQueues"
+	planTopic       = generator.DefaultTopic + "PlanQueues"
 )
 
 // measureMemory measures the memory per connection and per queue. Failures become warnings.
-func (c *capacity) measureMemory(ctx context.Context, o Options, notes io.Writer) {
+func (c *capacity) measureMemory(ctx context.Context, o generator.Options, notes io.Writer) {
 	warn := func(what string, err error) {
 		if err != nil {
 			c.Warnings = append(c.Warnings, what+": "+err.Error())
 		}
 	}
-	var open []*control // kept open so that the queues cannot reuse their memory
+	var open []*generator.Control // kept open so that the queues cannot reuse their memory
 	defer func() {
 		for _, idle := range open {
-			idle.close()
+			idle.Close()
 		}
 	}()
 	var err error
 	c.ConnectionBytes, err = growth(o.PID, planConnections, func() error {
 		for range planConnections {
-			idle, err := dialControl(o.Addr, o.Security)
+			idle, err := generator.DialControl(o.Addr, o.Security)
 			if err != nil {
 				return err
 			}
 			open = append(open, idle)
-			if _, err := idle.call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
+			if _, err := idle.Call(wire.RequestGetBrokerRuntimeInfo, nil); err != nil {
 				return err
 			}
 		}
@@ -53,38 +53,22 @@ func (c *capacity) measureMemory(ctx context.Context, o Options, notes io.Writer
 	sends := sendMode.options()
 	sends.Addr = o.Addr
 	sends.Security = o.Security
-	sends.keep = o.keep
+	sends.Keep = o.Keep
 	sends.Topic = fmt.Sprint(planTopic, time.Now().Unix())
 	sends.Queues = planQueues
 	sends.Connections = 1
 	sends.Inflight = 1
 	sends.Warmup = 0
 	sends.Duration = 2 * time.Second
-	defer sends.cleanUpLater(notes)()
+	defer sends.CleanUpLater(notes)()
 	c.QueueMemory, err = growth(o.PID, planQueues, func() error {
-		rep, err := Run(ctx, sends, io.Discard)
+		rep, err := generator.Run(ctx, sends, io.Discard)
 		if err == nil && rep.Acked < planQueues {
 			err = fmt.Errorf("only %d of %d queues got a message: %s", rep.Acked, planQueues, strings.Join(rep.Failures, "; "))
 		}
 		return err
 	})
 	warn("memory per queue", err)
-}
-
-// expectProcess checks that process pid listens on addr.
-func expectProcess(flag string, pid int, addr string) error {
-	ap, err := resolve(addr)
-	if err != nil {
-		return err
-	}
-	listens, err := sysio.ListensOn(pid, ap.Port())
-	if errors.Is(err, fs.ErrPermission) {
-		return nil // cannot be checked
-	}
-	if !listens && (err == nil || errors.Is(err, fs.ErrNotExist)) {
-		return fmt.Errorf("--%s %d: the process does not listen on port %d; expected the broker at %s", flag, pid, ap.Port(), addr)
-	}
-	return err
 }
 
 // growth returns the increase in the anonymous memory of a process caused by add, divided by count.

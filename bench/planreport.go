@@ -7,32 +7,34 @@ import (
 
 	"github.com/dustin/go-humanize"
 	"github.com/jedib0t/go-pretty/v6/table"
+
+	"peregrine/bench/report"
 )
 
 // bytesText formats a size with three significant digits.
 func bytesText(n float64) string {
 	value, prefix := humanize.ComputeSI(n)
-	return digits3(value) + " " + prefix + "B"
+	return report.ThreeDigits(value) + " " + prefix + "B"
 }
 
 func (c *capacity) measuredTable() table.Writer {
-	t := newTable(fmt.Sprintf("measured at %s messages/s", grouped(int64(c.Reached))), "", "")
+	t := report.NewTable(fmt.Sprintf("measured at %s messages/s", report.Count(int64(c.Reached))), "", "")
 	row := func(name, value, note string) { t.AppendRow(table.Row{name, value, note}) }
 	if c.Cores == nil {
 		row("cores", "not measured", c.load.BrokerCPUMissing)
 	} else {
-		row("cores", fmt.Sprintf("%.2f", *c.Cores), shortCPU(1e9**c.Cores/max(c.Reached, 1))+" per message, with its deliveries")
+		row("cores", fmt.Sprintf("%.2f", *c.Cores), report.CPUTime(1e9**c.Cores/max(c.Reached, 1))+" per message, with its deliveries")
 	}
-	for i, s := range c.load.stages() {
+	for i, s := range c.load.Stages() {
 		note := ""
 		if i == 0 {
 			note = "the busiest of the broker's event loops"
 		}
-		row(s.title, percent(s.share)+" busy", note)
+		row(s.Title, report.Percent(s.Share)+" busy", note)
 	}
-	latency := func(name string, l *Latency) {
+	latency := func(name string, l *report.Latency) {
 		if l != nil && l.Count > 0 {
-			row(name, fmt.Sprintf("p50 %s, p99 %s", short(l.P50Ns), short(l.P99Ns)), "from the intended send time")
+			row(name, fmt.Sprintf("p50 %s, p99 %s", report.Duration(l.P50Ns), report.Duration(l.P99Ns)), "from the intended send time")
 		}
 	}
 	latency("send latency", c.Response)
@@ -40,7 +42,7 @@ func (c *capacity) measuredTable() table.Writer {
 	if c.DiskOperations == nil {
 		row("disk operations", "not measured", "the broker does not see the device of its log, or is not peregrine")
 	} else {
-		row("disk operations", grouped(int64(*c.DiskOperations))+" IOPS", "counted by the device; fewer make each send wait longer")
+		row("disk operations", report.Count(int64(*c.DiskOperations))+" IOPS", "counted by the device; fewer make each send wait longer")
 		row("disk bandwidth", bytesText(*c.DiskBandwidth)+"/s", "counted by the device, with its other users")
 	}
 	row("network", fmt.Sprintf("%s/s in, %s/s out", bytesText(c.NetworkIn), bytesText(c.NetworkOut)), "without replicas and TCP/IP headers")
@@ -56,14 +58,14 @@ func (c *capacity) measuredTable() table.Writer {
 }
 
 func (k *calculation) table() table.Writer {
-	t := newTable("calculated", "", "")
+	t := report.NewTable("calculated", "", "")
 	row := func(name, value, note string) { t.AppendRow(table.Row{name, value, note}) }
 	row("queue and index", fmt.Sprintf("%.0f bytes per message", k.QueueBytes+k.IndexBytes), "from the keys and the broker's settings")
 	row("data to the disk", bytesText(k.DiskRate)+"/s", "the device gets more with SYNC_FLUSH, which writes whole pages")
 	row("each replica", bytesText(k.ReplicaRate)+"/s from the master", "and the same machine, because it may have to take over")
-	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9), "at "+grouped(int64(k.AverageRate))+" messages/s (--plan-rate)")
+	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9), "at "+report.Count(int64(k.AverageRate))+" messages/s (--plan-rate)")
 	if k.DiskBytes > 0 {
-		row("disk fills in", digits3(k.DiskDays)+" days", bytesText(k.DiskFreeBytes)+" free (--disk); "+k.diskRule)
+		row("disk fills in", report.ThreeDigits(k.DiskDays)+" days", bytesText(k.DiskFreeBytes)+" free (--disk); "+k.diskRule)
 	}
 	row("page cache", bytesText(k.PageCacheBytes), fmt.Sprintf("for consumers that are %v behind (--lag)", k.Lag))
 	return t
@@ -71,7 +73,7 @@ func (k *calculation) table() table.Writer {
 
 func (c *capacity) tables() (all []table.Writer) {
 	if c.workload != nil {
-		all = c.workload.streamTables()
+		all = c.workload.StreamTables()
 	}
 	all = append(all, c.measuredTable())
 	if c.Calculated != nil {
@@ -81,76 +83,76 @@ func (c *capacity) tables() (all []table.Writer) {
 }
 
 // answers says which machine the workload needs, or why that is unknown.
-func (c *capacity) answers() (all statements) {
+func (c *capacity) answers() (all report.Statements) {
 	k := c.Calculated
 	if c.Limit != nil {
-		all.add("%s messages/s were not reached, and %s", grouped(int64(c.Rate)), c.Limit)
+		all.Add("%s messages/s were not reached, and %s", report.Count(int64(c.Rate)), c.Limit)
 	}
 	if k == nil {
-		all.add("nothing is calculated from a run that has failed")
+		all.Add("nothing is calculated from a run that has failed")
 		return all
 	}
 	cores := ""
 	if k.NeedsCores > 0 {
 		cores = fmt.Sprintf("%.0f cores like these, to be at most half busy; ", k.NeedsCores)
 	}
-	all.add("calculated machine: %s%s of memory; a disk of %s, for the %s days of fileReservedTime",
-		cores, bytesText(k.NeedsMemoryBytes), bytesText(k.NeedsDiskBytes), digits3(k.ReservedDays))
+	all.Add("calculated machine: %s%s of memory; a disk of %s, for the %s days of fileReservedTime",
+		cores, bytesText(k.NeedsMemoryBytes), bytesText(k.NeedsDiskBytes), report.ThreeDigits(k.ReservedDays))
 	if k.NeedsOperations > 0 {
 		basis := "as counted; with --p99, the plan has the fewest operations that keep that latency"
 		if c.target > 0 {
 			basis = fmt.Sprintf("for a p99 of %v", c.target)
 		}
-		all.add("calculated volume, for the master and for each replica: %s IOPS and %s/s, %s",
-			grouped(int64(k.NeedsOperations)), bytesText(*c.DiskBandwidth), basis)
+		all.Add("calculated volume, for the master and for each replica: %s IOPS and %s/s, %s",
+			report.Count(int64(k.NeedsOperations)), bytesText(*c.DiskBandwidth), basis)
 	}
 	if k.AreCoresMinimum {
-		all.add("those cores are only a minimum, because this broker was more than half busy; repeat the plan on such a machine")
+		all.Add("those cores are only a minimum, because this broker was more than half busy; repeat the plan on such a machine")
 	}
 	var shares []string
 	for _, r := range k.Resources {
-		shares = append(shares, r.Name+": "+percent(r.Share))
+		shares = append(shares, r.Name+": "+report.Percent(r.Share))
 	}
 	if len(shares) > 0 {
-		all.add("runs out first on this broker: %s; the workload takes: %s", k.Resources[0].Name, strings.Join(shares, ", "))
+		all.Add("runs out first on this broker: %s; the workload takes: %s", k.Resources[0].Name, strings.Join(shares, ", "))
 	}
 	if len(c.Failures) == 0 {
-		all.add("the workload fits this broker")
+		all.Add("the workload fits this broker")
 	}
 	return all
 }
 
 func (c *capacity) write(w io.Writer, markdown bool) {
 	if c.workload == nil {
-		c.load.writeConditions(w)
+		c.load.WriteConditions(w)
 	} else {
 		fmt.Fprintf(w, "%s\n\n", c.Conditions.Command)
-		c.workload.facts().write(w)
+		c.workload.Facts().Write(w)
 	}
 	for _, t := range c.tables() {
-		fmt.Fprintf(w, "\n%s\n", render(t, markdown))
+		fmt.Fprintf(w, "\n%s\n", report.Render(t, markdown))
 	}
-	c.load.writeProfile(w, markdown)
+	c.load.WriteProfile(w, markdown)
 	fmt.Fprintln(w)
-	c.answers().write(w)
-	problems("", c.Warnings, c.Failures).write(w)
+	c.answers().Write(w)
+	report.Problems("", c.Warnings, c.Failures).Write(w)
 }
 
-func (c *capacity) page() *page {
-	p := newPage(c.load)
+func (c *capacity) page() *report.Page {
+	p := report.NewPage(c.load)
 	if c.workload == nil {
-		p.Headline = headline([]*Report{c.load})
-		p.Lines = []pageLine{lineOf("plan", c.load)}
+		p.Headline = report.Headline([]*report.Report{c.load})
+		p.Lines = []report.PageLine{report.LineOf("plan", c.load)}
 	} else {
-		p = (&workloadRuns{Rounds: []*WorkloadReport{c.workload}}).page()
+		p = (&report.WorkloadRuns{Rounds: []*report.WorkloadReport{c.workload}}).Page()
 		p.Tables = nil
 	}
 	p.Results = c.answers()
 	p.Warnings = c.Warnings
 	p.Failures = c.Failures
 	for _, t := range c.tables() {
-		p.add(t)
+		p.Add(t)
 	}
-	p.setFlame(c.load)
+	p.SetFlame(c.load)
 	return p
 }

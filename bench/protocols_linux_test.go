@@ -9,32 +9,36 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/benchtest"
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
+	"peregrine/bench/workload"
 	"peregrine/internal/exit"
 	"peregrine/internal/message"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
 
-var protocols = []string{ProtocolPull, ProtocolPop, ProtocolGRPC}
+var protocols = []string{workload.ProtocolPull, workload.ProtocolPop, workload.ProtocolGRPC}
 
 // consumingBy returns a short workload of one group. kind says what the group reads.
-func consumingBy(f *fakeBroker, protocol string, kind consumeKind) Options {
+func consumingBy(f *benchtest.Broker, protocol string, kind generator.ConsumeKind) generator.Options {
 	o := consuming(f)
-	o.Protocol, o.consumes, o.Groups, o.Size, o.Rate, o.Drain = protocol, kind, 1, 200, 500, 2*time.Second
-	if protocol == ProtocolGRPC {
-		o.GRPCAddr = f.startProxy()
+	o.Protocol, o.Consumes, o.Groups, o.Size, o.Rate, o.Drain = protocol, kind, 1, 200, 500, 2*time.Second
+	if protocol == workload.ProtocolGRPC {
+		o.GRPCAddr = f.StartProxy()
 	}
-	if kind != consumeArriving {
+	if kind != generator.ConsumeArriving {
 		o.Connections, o.Rate, o.Backlog, o.Warmup, o.Duration = 0, 0, 300, 0, time.Minute
 	}
 	return o
 }
 
 // changeOnce changes the first delivery from queue 1.
-func changeOnce(change func(offsets []int) []int) func(*fakeBroker) {
-	return func(f *fakeBroker) {
+func changeOnce(change func(offsets []int) []int) func(*benchtest.Broker) {
+	return func(f *benchtest.Broker) {
 		done := false
-		f.deliver = func(queue int32, offsets []int) []int {
+		f.Deliver = func(queue int32, offsets []int) []int {
 			if done || queue != 1 || len(offsets) == 0 {
 				return offsets
 			}
@@ -45,10 +49,10 @@ func changeOnce(change func(offsets []int) []int) func(*fakeBroker) {
 }
 
 // overwriteOnce changes a part of the first body that is delivered.
-func overwriteOnce(from, to int) func(*fakeBroker) {
-	return func(f *fakeBroker) {
+func overwriteOnce(from, to int) func(*benchtest.Broker) {
+	return func(f *benchtest.Broker) {
 		done := false
-		f.corrupt = func(records []byte) {
+		f.Corrupt = func(records []byte) {
 			var v message.View
 			if !done && message.ParseView(records, &v) == nil {
 				done = true
@@ -61,7 +65,7 @@ func overwriteOnce(from, to int) func(*fakeBroker) {
 func TestEachProtocolFindsEachFault(t *testing.T) {
 	t.Parallel()
 	faults := map[string]struct {
-		broker        func(*fakeBroker)
+		broker        func(*benchtest.Broker)
 		live, backlog string // the group's findings, as lost/duplicates/corrupt
 	}{
 		"none":         {nil, "0/0/0", "0/0/0"},
@@ -72,17 +76,18 @@ func TestEachProtocolFindsEachFault(t *testing.T) {
 	}
 	for _, protocol := range protocols {
 		for name, fault := range faults {
-			for kind, want := range map[consumeKind]string{consumeArriving: fault.live, consumeOnce: fault.backlog} {
+			for kind, want := range map[generator.ConsumeKind]string{generator.ConsumeArriving: fault.live,
+				generator.ConsumeOnce: fault.backlog} {
 				t.Run(fmt.Sprint(protocol, "/", name, "/", kind), func(t *testing.T) {
 					t.Parallel()
-					f := startFakeBroker(t, fault.broker)
+					f := benchtest.StartBroker(t, fault.broker)
 					rep := send(t, consumingBy(f, protocol, kind))
 					g := rep.Consume.Groups[0]
 					testutil.Equal(t, "lost/duplicates/corrupt", fmt.Sprintf("%d/%d/%d", g.Lost, g.Duplicates, g.Corrupt), want)
 					if failures := besidesRate(rep); (len(failures) == 0) != (name == "none") {
 						t.Errorf("the report has the failures %q", failures)
 					}
-					f.locked(func() { testutil.Equal(t, "the handles without an acknowledgement", fmt.Sprint(f.handles), "map[]") })
+					f.Locked(func() { testutil.Equal(t, "the handles without an acknowledgement", fmt.Sprint(f.Handles), "map[]") })
 				})
 			}
 		}
@@ -93,7 +98,7 @@ func TestEachProtocolFindsEachFault(t *testing.T) {
 func TestMessagesThatTheFilterExcludesFailTheRun(t *testing.T) {
 	t.Parallel()
 	for _, protocol := range protocols {
-		o := consumingBy(startFakeBroker(t, nil), protocol, consumeArriving)
+		o := consumingBy(benchtest.StartBroker(t, nil), protocol, generator.ConsumeArriving)
 		o.Tags, o.Filter = "T##", "T00||T37"
 		testutil.Contains(t, protocol, fmt.Sprint(send(t, o).Failures), "messages that its filter excludes")
 	}
@@ -101,10 +106,10 @@ func TestMessagesThatTheFilterExcludesFailTheRun(t *testing.T) {
 
 func TestPoppingGroupsReadABacklogRepeatedly(t *testing.T) {
 	t.Parallel()
-	for _, protocol := range []string{ProtocolPop, ProtocolGRPC} {
-		o := consumingBy(startFakeBroker(t, nil), protocol, consumeRepeatedly)
+	for _, protocol := range []string{workload.ProtocolPop, workload.ProtocolGRPC} {
+		o := consumingBy(benchtest.StartBroker(t, nil), protocol, generator.ConsumeRepeatedly)
 		o.Backlog = 40
-		o.Progress = &Progress{}
+		o.Progress = &generator.Progress{}
 		ctx, stop := context.WithCancel(t.Context())
 		go func() {
 			for o.Progress.Messages.Load() < 3*40 && ctx.Err() == nil {
@@ -112,7 +117,7 @@ func TestPoppingGroupsReadABacklogRepeatedly(t *testing.T) {
 			}
 			stop()
 		}()
-		rep, err := Run(ctx, o, io.Discard)
+		rep, err := generator.Run(ctx, o, io.Discard)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -126,11 +131,11 @@ func TestPoppingGroupsReadABacklogRepeatedly(t *testing.T) {
 func TestLargeMessagesPassGRPCFlowControl(t *testing.T) {
 	t.Parallel()
 	const messages = 6
-	var rep *Report
+	var rep *report.Report
 	// On a busy machine, a short run can end before it has sent all messages.
 	for duration := 300 * time.Millisecond; duration < time.Minute; duration *= 2 {
-		o := consumingBy(startFakeBroker(t, nil), ProtocolGRPC, consumeArriving)
-		o.Size, o.Rate, o.MessageLimit = 2*h2Window, 0, messages
+		o := consumingBy(benchtest.StartBroker(t, nil), workload.ProtocolGRPC, generator.ConsumeArriving)
+		o.Size, o.Rate, o.MessageLimit = 2*generator.H2Window, 0, messages
 		o.Warmup, o.Duration, o.Drain = 0, duration, time.Minute
 		rep = send(t, o)
 		if rep.Sent == messages {
@@ -143,8 +148,8 @@ func TestLargeMessagesPassGRPCFlowControl(t *testing.T) {
 
 func TestBacklogOfAnotherSizeCausesAWarning(t *testing.T) {
 	t.Parallel()
-	for _, protocol := range []string{ProtocolPull, ProtocolPop, ProtocolGRPC} {
-		o := consumingBy(startFakeBroker(t, nil), protocol, consumeOnce)
+	for _, protocol := range []string{workload.ProtocolPull, workload.ProtocolPop, workload.ProtocolGRPC} {
+		o := consumingBy(benchtest.StartBroker(t, nil), protocol, generator.ConsumeOnce)
 		if warnings := fmt.Sprint(send(t, o).Warnings); strings.Contains(warnings, "--size") {
 			t.Errorf("%s: the run has filled its own backlog, so want no warning about --size, got %s", protocol, warnings)
 		}
@@ -155,15 +160,17 @@ func TestBacklogOfAnotherSizeCausesAWarning(t *testing.T) {
 
 func TestUnansweredAcknowledgementsFailTheRun(t *testing.T) {
 	t.Parallel()
-	o := consumingBy(startFakeBroker(t, func(f *fakeBroker) { f.dropsAcks = true }), ProtocolPop, consumeOnce)
+	o := consumingBy(benchtest.StartBroker(t, func(f *benchtest.Broker) { f.DropsAcks = true }), workload.ProtocolPop,
+		generator.ConsumeOnce)
 	o.Backlog = 10
 	testutil.Contains(t, "the errors", fmt.Sprint(send(t, o).Errors), "no response 10 acknowledgements")
 }
 
 func TestARedeliveryCountsAsADuplicate(t *testing.T) {
 	t.Parallel()
-	for _, protocol := range []string{ProtocolPop, ProtocolGRPC} {
-		rep := send(t, consumingBy(startFakeBroker(t, func(f *fakeBroker) { f.retries = true }), protocol, consumeArriving))
+	for _, protocol := range []string{workload.ProtocolPop, workload.ProtocolGRPC} {
+		rep := send(t, consumingBy(benchtest.StartBroker(t, func(f *benchtest.Broker) { f.Retries = true }), protocol,
+			generator.ConsumeArriving))
 		testutil.Equal(t, protocol+": the duplicates", rep.Consume.Groups[0].Duplicates, 1)
 	}
 }
@@ -171,59 +178,20 @@ func TestARedeliveryCountsAsADuplicate(t *testing.T) {
 // The consumer pops while at most 96 messages are open, so it stops after four pops of 32.
 func TestPopsWaitForOpenAcknowledgements(t *testing.T) {
 	t.Parallel()
-	o := consumingBy(startFakeBroker(t, func(f *fakeBroker) { f.dropsAcks = true }), ProtocolPop, consumeOnce)
+	o := consumingBy(benchtest.StartBroker(t, func(f *benchtest.Broker) { f.DropsAcks = true }), workload.ProtocolPop,
+		generator.ConsumeOnce)
 	o.Queues, o.PullConnections, o.Duration, o.Drain, o.Encoding = 1, 1, time.Second, 0, wire.EncodingBinary
 	if got := send(t, o).Consume.Groups[0].Received; got == 0 || got > 128 {
 		t.Errorf("got %d messages without any acknowledgement, want up to 128", got)
 	}
 }
 
-func TestALossInAnEarlierPassStillCounts(t *testing.T) {
-	c := &cursor{end: 3}
-	for _, pass := range [][]uint64{{0, 2}, {0, 1, 2}} {
-		for _, offset := range pass {
-			c.backlog.observe(offset)
-		}
-		c.endPass(false)
-	}
-	testutil.Equal(t, "the lost messages", c.backlog.lost(c.due, nil), 1)
-}
-
-func TestClientsRenewTheirRegistration(t *testing.T) {
-	o := DefaultOptions()
-	c := &conn{h2: newH2Conn(nil)}
-	for _, now := range []time.Duration{1, heartbeatGap / 2, heartbeatGap + 1, heartbeatGap + 2} {
-		c.keepRegistered(&o, int64(now))
-	}
-	testutil.Equal(t, "the heartbeats after one period", len(c.h2.unsent), 1)
-}
-
-// Even the first few messages of all connections and queues must have about the filter's share.
-func TestMatchesDoNotComeInBursts(t *testing.T) {
-	o, _ := OptionsOf("e2e")
-	o.Tags, o.Filter = "T##", "T00||T01"
-	if err := o.check(); err != nil {
-		t.Fatal(err)
-	}
-	for from := uint64(0); from < amounts; from += 20 {
-		matches := uint64(0)
-		for stream := range uint32(o.Connections) {
-			for queue := range o.Queues {
-				matches += o.selectionOf(queue, stream).count(from, from+20)
-			}
-		}
-		if matches < 6 || matches > 20 {
-			t.Errorf("%d of the 640 messages from number %d on match, want about 13", matches, from)
-		}
-	}
-}
-
 func TestRejectedGRPCSendsAreNamed(t *testing.T) {
 	t.Parallel()
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.respond = func(uint64) (wire.ResponseCode, string) { return wire.ResponseSystemBusy, "slow down" }
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Respond = func(uint64) (wire.ResponseCode, string) { return wire.ResponseSystemBusy, "slow down" }
 	})
-	rep := send(t, consumingBy(f, ProtocolGRPC, consumeArriving))
+	rep := send(t, consumingBy(f, workload.ProtocolGRPC, generator.ConsumeArriving))
 	testutil.Contains(t, "the errors", fmt.Sprint(rep.Errors), "42900 TOO_MANY_REQUESTS", "slow down")
 }
 
@@ -244,42 +212,14 @@ func TestImpossibleWorkloadsAreRefusedBeforeAnyLoad(t *testing.T) {
 		"catchup --grpc 127.0.0.1:1 --backlog 100": "cannot connect to the gRPC port",
 		"plan": "--rate is required",
 	} {
-		f := startFakeBroker(t, nil)
+		f := benchtest.StartBroker(t, nil)
 		var stderr strings.Builder
-		code := runBench(strings.Fields(line+" --addr "+f.addr()), io.Discard, &stderr)
+		code := runBench(strings.Fields(line+" --addr "+f.Addr()), io.Discard, &stderr)
 		testutil.Contains(t, line, stderr.String(), want)
-		f.locked(func() {
-			if code == exit.OK || f.sends.Load() > 0 || len(f.created) > 0 {
-				t.Errorf("%s: got exit code %d, %d sends and the topics %v; want a rejection", line, code, f.sends.Load(), f.created)
+		f.Locked(func() {
+			if code == exit.OK || f.Sends.Load() > 0 || len(f.Created) > 0 {
+				t.Errorf("%s: got exit code %d, %d sends and the topics %v; want a rejection", line, code, f.Sends.Load(), f.Created)
 			}
 		})
 	}
-}
-
-// Whatever a server sends, the generator must not panic.
-func FuzzGRPCResponses(f *testing.F) {
-	f.Add([]byte("\x00\x00\x00\x04\x00\x00\x00\x00\x00" + "\x00\x00\x09\x00\x00\x00\x00\x00\x05\x00\x00\x00\x00\x04\x12\x02\x0a\x00" +
-		"\x00\x00\x01\x01\x05\x00\x00\x00\x05\x88"))
-	f.Fuzz(func(t *testing.T, input []byte) {
-		o, _ := OptionsOf("e2e")
-		o.Protocol = ProtocolGRPC
-		if err := o.check(); err != nil {
-			t.Fatal(err)
-		}
-		broker := &target{topics: []string{"T"}, begins: []int64{0}, ends: []int64{0}}
-		r := &run{opts: o, targets: []*target{broker}, boundaries: []int64{0}}
-		r.newGroups()
-		r.addCursors(r.groups[0], 0, 0)
-		w := &worker{run: r, cur: newInterval(&o), sending: true}
-		c := &conn{target: broker, fd: -1, consumer: newConsumer(&o, r.groups[0], broker, 0, 1), table: newInflight(8), state: connUp}
-		c.h2 = newH2Conn(c.metadataOf(wire.Credentials{}))
-		c.callSettings(&o)
-		c.greetings = 0
-		w.sendPolls(c, 0)
-		if err := c.writeCalls(); err != nil {
-			t.Fatal(err)
-		}
-		c.rx, c.rxTo = input, len(input)
-		w.readFrames(c, 0)
-	})
 }

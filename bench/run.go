@@ -3,447 +3,97 @@ package bench
 import (
 	"cmp"
 	"context"
-	"fmt"
-	"math"
-	"net"
-	"net/netip"
-	"slices"
-	"sync"
-	"sync/atomic"
-	"time"
+	"io"
 
-	hdr "github.com/HdrHistogram/hdrhistogram-go"
-	"golang.org/x/sync/errgroup"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
-	"peregrine/internal/message"
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
+	"peregrine/bench/workload"
 )
 
-// run is the state shared by the workers. While they are running, they modify only its atomics.
-type run struct {
-	opts       Options
-	base       time.Time // time 0 of the run's clock; all ...Ns are nanoseconds since then
-	baseMs     int64     // the same, in milliseconds since 1970
-	boundaries []int64   // interval boundaries, one per second, realigned at the end of the warm-up
-	warmNs     int64     // end of the warm-up
-	targets    []*target
-	groups     []*group
-	readers    []int64    // by topic: how many groups read it
-	preparing  sync.Mutex // lets one group at a time prepare its next pass
+// workloadMode has the flags that a workload file leaves to the command line.
+var workloadMode = mode{name: "run", change: func(*generator.Options) {}}
 
-	id        uint32 // identifies this run in stamps
-	neighbour *run   // see Options.isNeighbour; usually nil
-
-	// These belong to the caller of measure.
-	report        *Report
-	workers       []*worker // connected, and not started yet
-	offsetsBefore int64     // see prepareBrokers
-	startNs       int64     // when the load must begin, or 0 for at once
-
-	// Totals that let the workers agree on when the drain is complete.
-	sendersBusy     atomic.Int64
-	owed            atomic.Int64 // deliveries of acknowledged messages that have not happened yet
-	unacked         atomic.Bool  // some sends were not acknowledged
-	unackedOverflow atomic.Bool
-	readersLeft     atomic.Int64 // with unread backlog: the polls that pull, or the groups that pop
-	doneNs          atomic.Int64 // when readersLeft reached 0
-	limitNs         atomic.Int64 // when the first connection had sent its share of MessageLimit
-
-	isCanceled atomic.Bool // by the user
-
-	// endBoundary is the index in boundaries at which sending stops. It starts as the last index;
-	// interrupt lowers it to one that no worker has reached.
-	endBoundary atomic.Int64
-}
-
-func (r *run) nowNs() int64              { return int64(time.Since(r.base)) }
-func (r *run) epochMs(nowNs int64) int64 { return r.baseMs + nowNs/1e6 }
-func (r *run) timeOf(ns int64) time.Time { return r.base.Add(time.Duration(ns)) }
-func (r *run) endNs() int64              { return r.boundaries[r.endBoundary.Load()] }
-
-func (r *run) pullConnections() int         { return r.opts.Groups * r.opts.PullConnections }
-func (r *run) streams() int                 { return 2 * r.opts.Connections }
-func (r *run) isDelayed(stream uint32) bool { return int(stream) >= r.opts.Connections }
-
-func (r *run) groupNames() (names []string) {
-	for _, g := range r.groups {
-		names = append(names, *g.name.Load())
+// bindWorkloadFlags adds those flags to fs. After parsing, the returned function reads a file.
+func bindWorkloadFlags(fs *pflag.FlagSet) func(file string) (*workload.Workload, []generator.Options, error) {
+	shared := workloadMode.bindFlags(fs, []string{"protocol", "topics", "tags", "queues", "size", "hdr"})
+	fs.Lookup("topic").Usage = "prefix of the topics; only topics whose names begin with " + generator.DefaultTopic + " are created"
+	fs.Lookup("grpc").Usage = "gRPC port of the broker or its proxy, host:port (default: the broker's own port, or 8081)"
+	for _, name := range []string{"duration", "warmup"} {
+		fs.Lookup(name).Usage += " (default: as in the file)"
+		fs.Lookup(name).DefValue = "0s"
 	}
-	return names
-}
-
-// owedMax returns how far the producers of a closed loop may be ahead of the consumers. Without
-// that limit, the run would end with a backlog whose size depends only on its duration.
-func (r *run) owedMax() int64 {
-	o := &r.opts
-	if o.consumes != consumeArriving || o.Backlog > 0 || o.Delayed > 0 {
-		return math.MaxInt64 // some deliveries are meant to be late
-	}
-	return int64(lagWindows*o.Connections*o.Inflight*o.Batch) * slices.Max(r.readers)
-}
-
-// streamOf returns the id of an ordered stream. Each connection has one for immediate and one for
-// delayed messages.
-func (r *run) streamOf(connection uint32, delayed bool) uint32 {
-	if delayed {
-		return connection + uint32(r.opts.Connections)
-	}
-	return connection
-}
-
-// fullUntilNs returns when the load has reached MessageLimit, the end of its backlog or the end of
-// its duration. Until the first two have happened, it assumes the third. Other runs may call it.
-func (r *run) fullUntilNs() int64 {
-	return cmp.Or(r.limitNs.Load(), r.doneNs.Load(), r.startNs+int64(r.opts.Warmup+r.opts.Duration))
-}
-
-// measures reports whether the latency of a message that was due at intendedNs counts, however late
-// the message arrives.
-//
-// hot: 0 allocs
-func (r *run) measures(intendedNs int64) bool {
-	return intendedNs >= r.warmNs && (r.neighbour == nil || intendedNs < r.neighbour.fullUntilNs())
-}
-
-// drainNs returns how long the workers wait after the last send. A canceled run does not wait for
-// its delayed messages.
-func (r *run) drainNs() int64 {
-	if r.isCanceled.Load() {
-		return int64(r.opts.Drain - r.opts.Delay)
-	}
-	return int64(r.opts.Drain)
-}
-
-// finishReader ends the run if nothing is left to read.
-func (r *run) finishReader() {
-	if r.readersLeft.Add(-1) == 0 {
-		r.doneNs.Store(r.nowNs())
-		r.interrupt()
-	}
-}
-
-// plan computes the interval boundaries, starting at startNs.
-func (r *run) plan(startNs int64) {
-	r.boundaries = []int64{startNs}
-	r.warmNs = startNs + int64(r.opts.Warmup)
-	for at := startNs + int64(time.Second); at < r.warmNs; at += int64(time.Second) {
-		r.boundaries = append(r.boundaries, at) // lets an interrupt end the warm-up
-	}
-	if r.opts.Warmup > 0 {
-		r.boundaries = append(r.boundaries, r.warmNs)
-	}
-	end := r.warmNs + int64(r.opts.Duration)
-	for at := r.warmNs + int64(time.Second); at < end && !r.opts.OmitsSeries; at += int64(time.Second) {
-		r.boundaries = append(r.boundaries, at)
-	}
-	r.boundaries = append(r.boundaries, end)
-	r.endBoundary.Store(int64(len(r.boundaries) - 1))
-}
-
-// interrupt stops sending at the first boundary that is safely ahead of all workers.
-func (r *run) interrupt() {
-	soonest := r.nowNs() + int64(200*time.Millisecond)
-	for i, at := range r.boundaries {
-		if at > soonest && int64(i) < r.endBoundary.Load() {
-			r.endBoundary.Store(int64(i))
-			return
-		}
-	}
-}
-
-// outcome holds the totals of a finished run.
-type outcome struct {
-	whole    *interval // all measured counts and latencies, drain included
-	warmup   *interval // counts before the measured part
-	measured []SeriesPoint
-	backlog  backlog
-	phases   phaseLog
-
-	windowNs       int64  // length of the measurement window
-	ackedInWindow  uint64 // the basis of the rate
-	ackedBytes     uint64 // body bytes acknowledged in the window
-	ackedTotal     uint64 // messages acknowledged at any time
-	receivedIn     uint64 // messages received in the window
-	receivedBytes  uint64 // body bytes received in the window
-	groups         []GroupResult
-	lastResponseNs int64   // end of the run, including the drain
-	lastArrivalNs  int64   // when a consumer last received a message that this run has sent
-	cores          float64 // the generator's average CPU use, including the drain
-	interrupted    bool
-
-	generatorBusy float64 // the share of the window in which the busiest worker did not wait
-	written, read uint64  // bytes on the load's connections in the window
-	usage         brokerUsage
-	slow, late    []span // of all workers
-}
-
-// SeriesPoint is one second of the run.
-type SeriesPoint struct {
-	Second   float64           `json:"second"` // start of the interval, from the end of the warm-up
-	Length   float64           `json:"length"` // seconds
-	Acked    uint64            `json:"acked"`
-	Received uint64            `json:"received,omitempty"`
-	Offered  uint64            `json:"offered,omitempty"`
-	Skipped  uint64            `json:"skipped,omitempty"`
-	Backlog  int64             `json:"backlog,omitempty"` // deliveries that are due at its end, of all groups
-	Errors   map[string]uint64 `json:"errors,omitempty"`
-	P50Ns    int64             `json:"p50Ns"` // see Report.MainLatency
-	P99Ns    int64             `json:"p99Ns"`
-	MaxNs    int64             `json:"maxNs"`
-}
-
-// load runs the workers and merges their intervals. log, if not nil, receives each interval.
-func (r *run) load(ctx context.Context, log *histogramLog, seen *progress) (*outcome, error) {
-	workers := r.workers
-	r.workers = nil // each closes its own connections from now on
-	stopUsage := r.watchUsage()
-	stopFollowing := r.followMasters()
-	cpuBefore, began := processCPU(), time.Now()
-	r.plan(cmp.Or(r.startNs, r.nowNs()))
-	unwatch := context.AfterFunc(ctx, func() {
-		r.isCanceled.Store(true)
-		r.interrupt()
-	})
-	defer unwatch()
-	for _, w := range workers {
-		go w.work()
-	}
-
-	stopPasses := r.startPasses()
-	out, logErr := r.collect(workers, log, seen)
-	passErr := stopPasses()
-	out.cores = (processCPU() - cpuBefore).Seconds() / time.Since(began).Seconds()
-	out.usage = stopUsage()
-	stopFollowing()
-	r.opts.cleanup.noteSent(out.mayBeStored())
-	if r.opts.pops() && r.opts.Groups > 0 {
-		r.opts.cleanup.noteHeld(invisibleTime)
-	} else if r.opts.consumes == consumeArriving {
-		r.opts.cleanup.noteHeld(longpollHoldMax)
-	}
-	out.windowNs = r.endNs() - r.warmNs
-	for _, w := range workers {
-		if w.err != nil {
-			return nil, w.err
-		}
-		out.slow = append(out.slow, w.slow[:]...)
-		out.late = append(out.late, w.late[:]...)
-		out.lastResponseNs = max(out.lastResponseNs, w.lastResponseNs)
-		out.lastArrivalNs = max(out.lastArrivalNs, w.lastArrivalNs)
-		out.generatorBusy = max(out.generatorBusy, float64(w.busyNs)/float64(max(out.windowNs, 1)))
-	}
-	if passErr != nil {
-		return nil, fmt.Errorf("preparing the next pass over the backlog: %w", passErr)
-	}
-	if logErr != nil {
-		return nil, fmt.Errorf("histogram log: %w", logErr)
-	}
-	out.groups = groupResults(r, workers)
-	out.interrupted = ctx.Err() != nil && r.doneNs.Load() == 0
-	return out, nil
-}
-
-// startPasses runs repeatPasses for each group, if the run needs that.
-func (r *run) startPasses() (stop func() error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	var running errgroup.Group
-	for _, g := range r.groups {
-		if r.opts.pops() && r.opts.consumes == consumeRepeatedly {
-			running.Go(func() error { return r.repeatPasses(ctx, g) })
-		}
-	}
-	return func() error {
-		cancel()
-		return running.Wait()
-	}
-}
-
-// collect merges the workers' intervals until all have finished. It goes on after an error of log,
-// because a worker would otherwise block on its next interval.
-func (r *run) collect(workers []*worker, log *histogramLog, seen *progress) (out *outcome, logErr error) {
-	out = &outcome{whole: newInterval(&r.opts), warmup: newInterval(&r.opts)}
-	out.backlog.begin(r)
-	merged := newInterval(&r.opts)
-	for {
-		merged.reset()
-		got := 0
-		for _, w := range workers {
-			iv, ok := <-w.full
-			if !ok {
-				continue // the worker has finished
-			}
-			got++
-			merged.merge(iv)
-			iv.reset()
-			w.empty <- iv
-		}
-		if got == 0 {
-			break
-		}
-		out.add(r, merged)
-		if merged.measured {
-			seen.show(r.opts.Duration.Seconds(), out.measured[len(out.measured)-1])
-		}
-		if log != nil && logErr == nil {
-			logErr = log.write(r, merged)
-		}
-	}
-	seen.end()
-	return out, logErr
-}
-
-// add accumulates an interval merged from all workers.
-func (o *outcome) add(r *run, iv *interval) {
-	o.ackedTotal += iv.acked
-	o.backlog.add(iv)
-	o.phases.add(r, iv, o.backlog.size())
-	switch {
-	case iv.measured:
-		o.ackedInWindow += iv.acked
-		o.ackedBytes += iv.ackedBytes
-		o.receivedIn += iv.received
-		o.receivedBytes += iv.receivedBytes
-		o.written += iv.written
-		o.read += iv.read
-		o.measured = append(o.measured, pointOf(r, iv, o.backlog.size()))
-		o.whole.add(iv)
-	case iv.startNs < r.warmNs:
-		o.warmup.add(iv)
-	default: // the drain counts for latencies but not for the rate
-		o.whole.add(iv)
-	}
-}
-
-// mayBeStored returns the most messages that the run can have added. A send that failed, such as
-// with FLUSH_DISK_TIMEOUT, may have stored its message.
-func (o *outcome) mayBeStored() uint64 {
-	n := o.ackedTotal
-	for _, iv := range []*interval{o.warmup, o.whole} {
-		for _, e := range iv.errors.rows[:iv.errors.n] {
-			n += e.count
-		}
-	}
-	return n
-}
-
-func pointOf(r *run, iv *interval, backlog int64) SeriesPoint {
-	h := iv.primary()
-	p := SeriesPoint{
-		Second: float64(iv.startNs-r.warmNs) / 1e9, Length: float64(iv.endNs-iv.startNs) / 1e9,
-		Acked: iv.acked, Received: iv.received, Offered: iv.offered, Skipped: iv.skipped, Errors: map[string]uint64{},
-		Backlog: backlog,
-		P50Ns:   h.ValueAtPercentile(50), P99Ns: h.ValueAtPercentile(99), MaxNs: h.Max(),
-	}
-	for _, e := range iv.errors.rows[:iv.errors.n] {
-		p.Errors[codeName(e.code)] += e.count
-	}
-	return p
-}
-
-// startWorkers creates and connects the workers without running them.
-func (r *run) startWorkers() ([]*worker, error) {
-	o := &r.opts
-	threads := min(o.Threads, o.Connections+r.pullConnections())
-	r.sendersBusy.Store(int64(threads))
-	var workers []*worker
-	fail := func(err error) ([]*worker, error) {
-		for _, w := range workers {
-			w.disconnectAll()
-		}
-		return nil, err
-	}
-	for i := range threads {
-		w, err := newWorker(r, i, threads)
+	return func(file string) (*workload.Workload, []generator.Options, error) {
+		o, err := shared()
 		if err != nil {
-			return fail(err)
+			return nil, nil, err
 		}
-		workers = append(workers, w)
+		return loadWorkload(file, o, fs)
 	}
-	r.readersLeft.Store(r.countReaders(workers))
-	if r.readersLeft.Load() == 0 && o.Connections == 0 {
-		return fail(fmt.Errorf("topic %s has no messages; set --backlog", o.Topic))
+}
+
+// loadWorkload reads a file. fs has the flags from which o comes.
+func loadWorkload(file string, o generator.Options, fs *pflag.FlagSet) (*workload.Workload, []generator.Options, error) {
+	w, err := workload.Load(file)
+	if err != nil {
+		return nil, nil, usageErrorf("%v", err)
 	}
-	for _, w := range workers {
-		if err := w.connectAll(); err != nil {
-			return fail(err)
+	if fs.Changed("duration") && w.Streams[0].Shape != nil {
+		return nil, nil, usageErrorf("--duration: %s has phases, and lasts as long as those; change the file instead", file)
+	}
+	if fs.Changed("duration") {
+		w.Duration = o.Duration
+	}
+	if fs.Changed("warmup") {
+		w.Warmup = o.Warmup
+	}
+	streams, err := generator.StreamOptions(w, o)
+	if err != nil {
+		return nil, nil, usageErrorf("%v", err)
+	}
+	return w, streams, nil
+}
+
+func runCommand() *cobra.Command {
+	rounds := 1
+	var out outputs
+	cmd := &cobra.Command{
+		Use:   "run WORKLOAD",
+		Short: "Run the streams of a workload file together, and check each for loss and order",
+		Long: "Run a workload file, in peregrine's format or in that of OpenMessaging Benchmark. See docs/reference/workloads.md.\n" +
+			"In place of a file, WORKLOAD can be one of the examples: " + workload.Examples + ".",
+	}
+	fs := cmd.Flags()
+	load := bindWorkloadFlags(fs)
+	fs.IntVar(&rounds, "rounds", rounds, roundsUsage)
+	out.flags(fs)
+	return withArguments(cmd, func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+		if len(args) != 1 {
+			return usageErrorf("expected one workload: a file, or the example %s", workload.Examples)
 		}
-	}
-	return workers, nil
-}
-
-func (r *run) countReaders(workers []*worker) (n int64) {
-	if r.opts.pops() {
-		isEmpty := func(g *group) bool { return g.unread.Load() == 0 }
-		return int64(len(slices.DeleteFunc(slices.Clone(r.groups), isEmpty)))
-	}
-	for _, w := range workers {
-		for _, c := range w.consumers {
-			n += int64(len(c.consumer.polls))
-		}
-	}
-	return n
-}
-
-// localHost returns the local address used to reach remote, for message ids. Ids always use the
-// IPv4 form, so an IPv6 address is reduced to its low bytes.
-func localHost(remote netip.AddrPort) message.Host {
-	ap := remote
-	if probe, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(remote)); err == nil { // only a route lookup
-		ap = probe.LocalAddr().(*net.UDPAddr).AddrPort()
-		_ = probe.Close()
-	}
-	addr := ap.Addr().Unmap()
-	if addr.Is6() {
-		b := addr.As16()
-		addr = netip.AddrFrom4([4]byte(b[12:]))
-	}
-	return message.HostOf(netip.AddrPortFrom(addr, ap.Port()))
-}
-
-// histogramLog writes interval histograms in the HdrHistogram log format, which the usual plotters
-// read.
-type histogramLog struct {
-	w *hdr.HistogramLogWriter
-}
-
-func (l *histogramLog) begin(startMs int64, comment string) error {
-	if err := l.w.OutputComment("[" + comment + "]"); err != nil {
-		return err
-	}
-	if err := l.w.OutputLogFormatVersion(); err != nil {
-		return err
-	}
-	l.w.SetBaseTime(startMs)
-	if err := l.w.OutputBaseTime(startMs); err != nil {
-		return err
-	}
-	if err := l.w.OutputStartTime(startMs); err != nil {
-		return err
-	}
-	return l.w.OutputLegend()
-}
-
-// write logs an interval after the warm-up. The primary histogram is untagged; response and service
-// times, if different, follow with tags.
-func (l *histogramLog) write(r *run, iv *interval) error {
-	if iv.startNs < r.warmNs {
-		return nil
-	}
-	primary := iv.primary()
-	for _, part := range []struct {
-		tag string
-		h   *hdr.Histogram
-	}{{"", primary}, {"response", iv.response}, {"service", iv.service}} {
-		isEmpty := part.h == nil || part.h.TotalCount() == 0
-		repeatsPrimary := part.h == primary && part.tag != ""
-		if isEmpty || repeatsPrimary {
-			continue
-		}
-		part.h.SetStartTimeMs(r.epochMs(iv.startNs))
-		part.h.SetEndTimeMs(r.epochMs(iv.endNs))
-		part.h.SetTag(part.tag)
-		if err := l.w.OutputIntervalHistogram(part.h); err != nil {
+		w, streams, err := load(args[0])
+		if err != nil {
 			return err
 		}
-	}
-	return nil
+		if err := checkRounds(rounds, &streams[0]); err != nil {
+			return err
+		}
+		out.keepWithProfiles(streams[0].ProfileDir)
+		defer generator.CleanUpStreams(streams, stderr)()
+		var all report.WorkloadRuns
+		for len(all.Rounds) < rounds && ctx.Err() == nil {
+			rep, err := generator.RunStreams(ctx, w.Name, streams, stderr)
+			if err != nil && len(all.Rounds) == 0 {
+				return err
+			} else if err != nil {
+				all.Ended = err.Error()
+				break
+			}
+			all.Rounds = append(all.Rounds, rep)
+		}
+		all.Spread = report.Spreads(all.Rounds)
+		return cmp.Or(out.write(stdout, stderr, all.Write, &all, all.Page), failIf(len(all.Failures()) > 0))
+	})
 }

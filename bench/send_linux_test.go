@@ -13,6 +13,12 @@ import (
 	"testing"
 	"time"
 
+	"peregrine/bench/benchtest"
+	"peregrine/bench/generator"
+	"peregrine/bench/measure"
+	"peregrine/bench/report"
+	"peregrine/bench/requests"
+
 	hdr "github.com/HdrHistogram/hdrhistogram-go"
 
 	"peregrine/internal/exit"
@@ -21,17 +27,17 @@ import (
 )
 
 // shortLoad returns a brief closed-loop workload for f.
-func shortLoad(f *fakeBroker) Options {
-	o := DefaultOptions()
-	o.Addr, o.Warmup, o.Duration = f.addr(), 50*time.Millisecond, 300*time.Millisecond
+func shortLoad(f *benchtest.Broker) generator.Options {
+	o := generator.DefaultOptions()
+	o.Addr, o.Warmup, o.Duration = f.Addr(), 50*time.Millisecond, 300*time.Millisecond
 	o.Connections, o.Inflight, o.Threads = 3, 8, 2
 	return o
 }
 
-func send(t *testing.T, o Options) *Report {
+func send(t *testing.T, o generator.Options) *report.Report {
 	t.Helper()
 	var notes bytes.Buffer
-	rep, err := Run(context.Background(), o, &notes)
+	rep, err := generator.Run(context.Background(), o, &notes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,30 +48,30 @@ func TestClosedLoopCountsExactlyWhatTheBrokerStored(t *testing.T) {
 	for _, enc := range []wire.Encoding{wire.EncodingJSON, wire.EncodingBinary} {
 		for _, batch := range []int{1, 5} {
 			t.Run(fmt.Sprintf("%s batch %d", enc, batch), func(t *testing.T) {
-				f := startFakeBroker(t, nil)
+				f := benchtest.StartBroker(t, nil)
 				o := shortLoad(f)
 				o.Encoding, o.Batch, o.CheckDispatch, o.Keys = enc, batch, true, true
 				rep := send(t, o)
 				if len(rep.Failures) > 0 {
 					t.Fatal(rep.Failures)
 				}
-				if stored := f.messages.Load(); rep.Dispatch.Acknowledged != stored || rep.Dispatch.Grown != int64(stored) ||
+				if stored := f.Messages.Load(); rep.Dispatch.Acknowledged != stored || rep.Dispatch.Grown != int64(stored) ||
 					!rep.Dispatch.InTime {
 					t.Errorf("stored %d, dispatch %+v", stored, rep.Dispatch)
 				}
 				if rep.Acked == 0 || rep.Service.Count == 0 || rep.Response != nil {
 					t.Errorf("acked %d rate %v", rep.Acked, rep.Rate)
 				}
-				f.locked(func() {
-					if len(f.uniq) != int(f.messages.Load()) {
-						t.Errorf("%d distinct UNIQ_KEYs in %d messages", len(f.uniq), f.messages.Load())
+				f.Locked(func() {
+					if len(f.Uniq) != int(f.Messages.Load()) {
+						t.Errorf("%d distinct UNIQ_KEYs in %d messages", len(f.Uniq), f.Messages.Load())
 					}
-					if len(f.queues) != o.Queues {
-						t.Errorf("%d queues were used, want %d", len(f.queues), o.Queues)
+					if len(f.Queues) != o.Queues {
+						t.Errorf("%d queues were used, want %d", len(f.Queues), o.Queues)
 					}
 				})
 				var page bytes.Buffer
-				rep.write(&page, false)
+				rep.Write(&page, false)
 				for _, want := range []string{"closed loop", "V5_5_0", "flushDiskType=ASYNC_FLUSH", "dispatch: caught up"} {
 					if !strings.Contains(page.String(), want) {
 						t.Errorf("the report does not mention %q:\n%s", want, page.String())
@@ -84,7 +90,7 @@ func loggedTimes(t *testing.T, file string) (all *hdr.Histogram, intervals int) 
 		t.Fatal(err)
 	}
 	defer log.Close()
-	all = hdr.New(1, latencyMaxNs, latencyDigits)
+	all = hdr.New(1, measure.LatencyMaxNs, measure.LatencyDigits)
 	reader := hdr.NewHistogramLogReader(log)
 	for {
 		h, err := reader.NextIntervalHistogram()
@@ -106,8 +112,8 @@ func TestOverloadIsBoundedAndReported(t *testing.T) {
 	t.Parallel()
 	const perSecond = 2000
 	var tokens atomic.Int64
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.before = func(uint64) {
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Before = func(uint64) {
 			for tokens.Add(-1) < 0 {
 				tokens.Add(1)
 				time.Sleep(200 * time.Microsecond) // the slow broker
@@ -146,8 +152,8 @@ func TestOverloadIsBoundedAndReported(t *testing.T) {
 }
 
 func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.respond = func(n uint64) (wire.ResponseCode, string) {
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Respond = func(n uint64) (wire.ResponseCode, string) {
 			switch {
 			case n%10 == 0:
 				return wire.ResponseSystemBusy, "[REJECTREQUEST]too busy"
@@ -164,13 +170,13 @@ func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
 	for _, e := range rep.Errors {
 		counts[e.Name+" "+e.Remark] = e.Count
 	}
-	n := f.sends.Load()
+	n := f.Sends.Load()
 	if counts["2 SYSTEM_BUSY [REJECTREQUEST]too busy"] != n/10 || counts["14 SERVICE_NOT_AVAILABLE disk full"] != (n+5)/10 ||
 		len(counts) != 2 {
 		t.Errorf("%d sends, errors %v", n, counts)
 	}
-	if rep.Dispatch.Acknowledged != f.messages.Load() {
-		t.Errorf("acknowledged %d, stored %d", rep.Dispatch.Acknowledged, f.messages.Load())
+	if rep.Dispatch.Acknowledged != f.Messages.Load() {
+		t.Errorf("acknowledged %d, stored %d", rep.Dispatch.Acknowledged, f.Messages.Load())
 	}
 	if len(rep.Failures) != 2 {
 		t.Errorf("failures %v", rep.Failures)
@@ -180,14 +186,14 @@ func TestErrorsAreCountedByCodeAndNotInTheRate(t *testing.T) {
 func TestDispatchLagFailsRun(t *testing.T) {
 	t.Parallel()
 	var begun atomic.Int64
-	f := startFakeBroker(t, func(f *fakeBroker) {
-		f.hideFor = func() bool {
+	f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.HideFor = func() bool {
 			if begun.Load() == 0 { // the query before the run
 				return false
 			}
 			return time.Now().UnixNano() < begun.Load()+int64(2*time.Second)
 		}
-		f.before = func(n uint64) { begun.CompareAndSwap(0, time.Now().UnixNano()) }
+		f.Before = func(n uint64) { begun.CompareAndSwap(0, time.Now().UnixNano()) }
 	})
 	o := shortLoad(f)
 	o.CheckDispatch = true
@@ -201,50 +207,50 @@ func TestDispatchLagFailsRun(t *testing.T) {
 }
 
 func TestForeignTopicsAreNeverChanged(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	o := shortLoad(f)
 	o.Topic = "Orders"
 	send(t, o)
-	f.locked(func() {
-		if len(f.created) != 0 {
-			t.Errorf("created %v", f.created)
+	f.Locked(func() {
+		if len(f.Created) != 0 {
+			t.Errorf("created %v", f.Created)
 		}
 	})
-	o.Topic = DefaultTopic + "Mine"
+	o.Topic = generator.DefaultTopic + "Mine"
 	send(t, o)
-	f.locked(func() {
-		if len(f.created) != 1 || f.created[0].WriteQueueNums != int32(o.Queues) || f.created[0].Topic != o.Topic {
-			t.Errorf("created %+v", f.created)
+	f.Locked(func() {
+		if len(f.Created) != 1 || f.Created[0].WriteQueueNums != int32(o.Queues) || f.Created[0].Topic != o.Topic {
+			t.Errorf("created %+v", f.Created)
 		}
 	})
-	g := startFakeBroker(t, func(f *fakeBroker) { f.topicKnown = 3 })
-	o.Addr = g.addr()
+	g := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.TopicKnown = 3 })
+	o.Addr = g.Addr()
 	var notes bytes.Buffer
-	if _, err := Run(context.Background(), o, &notes); err != nil {
+	if _, err := generator.Run(context.Background(), o, &notes); err != nil {
 		t.Fatal(err)
 	}
-	g.locked(func() {
-		if len(g.created) != 0 || len(g.queues) != 3 || !strings.Contains(notes.String(), "3 queues") {
-			t.Errorf("created %v, %d queues used, notes %q", g.created, len(g.queues), notes.String())
+	g.Locked(func() {
+		if len(g.Created) != 0 || len(g.Queues) != 3 || !strings.Contains(notes.String(), "3 queues") {
+			t.Errorf("created %v, %d queues used, notes %q", g.Created, len(g.Queues), notes.String())
 		}
 	})
 }
 
 func TestBrokersAreFoundThroughNameServer(t *testing.T) {
-	broker := startFakeBroker(t, nil)
+	broker := benchtest.StartBroker(t, nil)
 	for name, keys := range map[string]string{"standard JSON": `{"0":"%s","1":"192.0.2.9:1"}`, "bare keys": `{0:"%s",1:"192.0.2.9:1"}`} {
 		t.Run(name, func(t *testing.T) {
-			ns := startFakeBroker(t, func(f *fakeBroker) {
-				f.routeOf = templateTopic // the topic itself does not exist yet
-				f.routeBody = fmt.Sprintf(`{"brokerDatas":[{"brokerAddrs":`+keys+`,"brokerName":"broker-a","cluster":"c"},`+
+			ns := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+				f.RouteOf = requests.TemplateTopic // the topic itself does not exist yet
+				f.RouteBody = fmt.Sprintf(`{"brokerDatas":[{"brokerAddrs":`+keys+`,"brokerName":"broker-a","cluster":"c"},`+
 					`{"brokerAddrs":{"1":"192.0.2.1:1"},"brokerName":"slave-only","cluster":"c"}],"filterServerTable":{},"queueDatas":[`+
 					`{"brokerName":"broker-a","perm":7,"readQueueNums":8,"topicSysFlag":0,"writeQueueNums":8},`+
-					`{"brokerName":"slave-only","perm":6,"readQueueNums":8,"writeQueueNums":8}]}`, broker.addr())
+					`{"brokerName":"slave-only","perm":6,"readQueueNums":8,"writeQueueNums":8}]}`, broker.Addr())
 			})
 			o := shortLoad(broker)
-			o.Addr, o.Namesrv, o.Queues = "", "127.0.0.1:1;"+ns.addr(), 4
+			o.Addr, o.Namesrv, o.Queues = "", "127.0.0.1:1;"+ns.Addr(), 4
 			rep := send(t, o)
-			if b := rep.Conditions.Brokers; len(b) != 1 || b[0].Name != "broker-a" || b[0].Addr != broker.addr() || b[0].Queues != 4 {
+			if b := rep.Conditions.Brokers; len(b) != 1 || b[0].Name != "broker-a" || b[0].Addr != broker.Addr() || b[0].Queues != 4 {
 				t.Errorf("brokers %+v", b)
 			}
 			if rep.Acked == 0 {
@@ -255,17 +261,17 @@ func TestBrokersAreFoundThroughNameServer(t *testing.T) {
 }
 
 func TestInterruptReportsPartialResult(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	o := shortLoad(f)
 	o.Warmup, o.Duration = 0, time.Hour
 	ctx, cancel := context.WithCancel(context.Background())
-	f.before = func(n uint64) {
+	f.Before = func(n uint64) {
 		if n == 100 {
 			cancel()
 		}
 	}
 	var notes bytes.Buffer
-	rep, err := Run(ctx, o, &notes)
+	rep, err := generator.Run(ctx, o, &notes)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -280,19 +286,19 @@ func TestBrokerLossReportsCompletedRuns(t *testing.T) {
 	load := []string{"--warmup", "0s", "--duration", "200ms", "--json-file"}
 	for _, args := range [][]string{{"sweep", "--from", "100", "--p99", "10s"}, {"compare", "--rounds", "50", "--rate", "100"}} {
 		for again := true; again; {
-			f := startFakeBroker(t, nil)
+			f := benchtest.StartBroker(t, nil)
 			file := filepath.Join(t.TempDir(), "out.json")
-			all := append(append(append([]string{}, args...), load...), file, "--addr", f.addr())
-			notes := &notesUntil{lines: 1, then: func() { _ = f.ln.Close() }}
+			all := append(append(append([]string{}, args...), load...), file, "--addr", f.Addr())
+			notes := &notesUntil{lines: 1, then: func() { _ = f.Ln.Close() }}
 			if args[0] == "compare" {
-				all, notes.lines = append(all, "--with", f.addr()), 2
+				all, notes.lines = append(all, "--with", f.Addr()), 2
 			}
 			var stdout bytes.Buffer
 			code := runBench(all, &stdout, notes)
 			text, err := os.ReadFile(file)
 			var doc struct {
 				Points     []SweepPoint
-				Conditions Conditions // of a sweep
+				Conditions report.Conditions // of a sweep
 				Ended      string
 			}
 			if err == nil {
@@ -331,7 +337,7 @@ func (n *notesUntil) Write(p []byte) (int, error) {
 }
 
 func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
-	f := startFakeBroker(t, nil)
+	f := benchtest.StartBroker(t, nil)
 	dir := t.TempDir()
 	file := filepath.Join(dir, "out.json")
 	run := func(args ...string) (int, string, string) {
@@ -339,7 +345,7 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 		code := runBench(args, &stdout, &stderr)
 		return code, stdout.String(), stderr.String()
 	}
-	code, out, errs := run("send", "--addr", f.addr(), "--duration", "200ms", "--warmup", "0s", "--rate", "2000",
+	code, out, errs := run("send", "--addr", f.Addr(), "--duration", "200ms", "--warmup", "0s", "--rate", "2000",
 		"--encoding", "binary", "--json-file", file, "--hdr", filepath.Join(dir, "out.hlog"))
 	if !strings.Contains(out, "open loop") || !strings.Contains(out, "p99.9") {
 		t.Fatalf("exit %d\n%s%s", code, out, errs)
@@ -348,7 +354,7 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var rep Report
+	var rep report.Report
 	if err := json.Unmarshal(text, &rep); err != nil {
 		t.Fatal(err)
 	}
@@ -365,14 +371,14 @@ func TestCommandLineWritesFilesAndExitCodes(t *testing.T) {
 	if len(rep.Series) == 0 {
 		t.Error("the report has no series")
 	}
-	if code, out, errs = run("send", "--addr", f.addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.OK ||
+	if code, out, errs = run("send", "--addr", f.Addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.OK ||
 		!strings.Contains(out, "closed loop") {
 		t.Errorf("exit %d\n%s%s", code, out, errs)
 	}
-	rejecting := startFakeBroker(t, func(f *fakeBroker) {
-		f.respond = func(uint64) (wire.ResponseCode, string) { return wire.ResponseMessageIllegal, "no" }
+	rejecting := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+		f.Respond = func(uint64) (wire.ResponseCode, string) { return wire.ResponseMessageIllegal, "no" }
 	})
-	if code, out, _ = run("send", "--addr", rejecting.addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.Failed ||
+	if code, out, _ = run("send", "--addr", rejecting.Addr(), "--duration", "100ms", "--warmup", "0s"); code != exit.Failed ||
 		!strings.Contains(out, "FAILED") {
 		t.Errorf("exit %d with errors only\n%s", code, out)
 	}
@@ -419,7 +425,7 @@ func TestLoadAllocatesNothingPerMessage(t *testing.T) {
 	}
 }
 
-func countAllocations(t *testing.T, o Options) (allocations, messages float64) {
+func countAllocations(t *testing.T, o generator.Options) (allocations, messages float64) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	rep := send(t, o)
@@ -437,4 +443,37 @@ func countAllocations(t *testing.T, o Options) (allocations, messages float64) {
 func freeAddr(t *testing.T) string {
 	t.Helper()
 	return "127.0.0.1:" + testutil.FreePort(t)
+}
+
+// The fake broker keeps no record, like Apache RocketMQ.
+func TestReportsListASpikeOfABrokerWithoutARecord(t *testing.T) {
+	const stall = 500 * time.Millisecond
+	for name, workload := range map[string]func(*benchtest.Broker) generator.Options{"sends": shortLoad, "deliveries": consuming} {
+		t.Run(name, func(t *testing.T) {
+			f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+				f.Before = func(n uint64) {
+					if n == 10 {
+						time.Sleep(stall)
+					}
+				}
+			})
+			o := workload(f)
+			o.Rate = 500
+			o.Warmup = 0
+			o.Duration = 4 * stall
+			rep := send(t, o)
+			if len(rep.Spikes) == 0 || rep.Spikes[0].LatencyNs < int64(stall) {
+				t.Fatalf("the spikes are %v, want one of at least %v", rep.Spikes, stall)
+			}
+			var text, page, doc bytes.Buffer
+			rep.Write(&text, false)
+			_ = report.PageOf(&report.Runs{Rounds: []*report.Report{rep}}).Write(&page)
+			_ = writeJSON(&doc, rep)
+			for _, got := range []string{text.String(), page.String(), doc.String()} {
+				if want := "the broker gives no record of its stalls"; !strings.Contains(got, want) {
+					t.Errorf("the report lacks %q:\n%.2000s", want, got)
+				}
+			}
+		})
+	}
 }

@@ -5,6 +5,9 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"peregrine/bench/benchtest"
+	"peregrine/bench/generator"
 )
 
 // An open loop must record a slow sample for every message that was scheduled while the broker
@@ -16,11 +19,12 @@ func TestOpenLoopHasNoCoordinatedOmission(t *testing.T) {
 		stall      = 500 * time.Millisecond
 		slow       = stall / 10
 	)
-	for name, workload := range map[string]func(*fakeBroker) Options{"response times": shortLoad, "delivery times": consuming} {
+	for name, workload := range map[string]func(*benchtest.Broker) generator.Options{"response times": shortLoad,
+		"delivery times": consuming} {
 		t.Run(name, func(t *testing.T) {
 			var resume atomic.Pointer[time.Time]
-			f := startFakeBroker(t, func(f *fakeBroker) {
-				f.before = func(n uint64) {
+			f := benchtest.StartBroker(t, func(f *benchtest.Broker) {
+				f.Before = func(n uint64) {
 					if n == firstStall {
 						resume.Store(new(time.Now().Add(stall)))
 					}

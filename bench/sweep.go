@@ -11,6 +11,9 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/spf13/cobra"
+
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
 )
 
 const (
@@ -23,21 +26,21 @@ const (
 
 // sweep measures latency by rate and finds the largest rate within a latency limit.
 type sweep struct {
-	Conditions *Conditions `json:"conditions"` // of the first step; only the rate varies
+	Conditions *report.Conditions `json:"conditions"` // of the first step; only the rate varies
 
-	LimitNs   time.Duration `json:"limitNs"` // of the 99th percentile
-	Points    []SweepPoint  `json:"points"`  // by rate
-	Knee      float64       `json:"knee"`    // see kneeOf; 0 if none
-	Largest   float64       `json:"largest"` // largest confirmed rate; 0 if none
-	Hold      *Report       `json:"hold,omitempty"`
-	HoldTimes []SweepPoint  `json:"holds,omitempty"` // all confirmation attempts
-	Ended     string        `json:"ended,omitempty"` // reason for ending early
+	LimitNs   time.Duration  `json:"limitNs"` // of the 99th percentile
+	Points    []SweepPoint   `json:"points"`  // by rate
+	Knee      float64        `json:"knee"`    // see kneeOf; 0 if none
+	Largest   float64        `json:"largest"` // largest confirmed rate; 0 if none
+	Hold      *report.Report `json:"hold,omitempty"`
+	HoldTimes []SweepPoint   `json:"holds,omitempty"` // all confirmation attempts
+	Ended     string         `json:"ended,omitempty"` // reason for ending early
 
 	// Failures describe the steps in which a message was lost, duplicated or corrupt. Any entry
 	// makes the exit code 1, even if a retry or a lower rate has passed.
 	Failures []string `json:"failures,omitempty"`
 
-	first *Report
+	first *report.Report
 	upTo  float64 // upper bound of the search
 }
 
@@ -54,15 +57,15 @@ type SweepPoint struct {
 	Seconds float64 `json:"seconds"`
 	CPUNs   float64 `json:"cpuNs,omitempty"` // of the broker, per message
 
-	Busy  map[Stage]float64 `json:"busy,omitempty"`  // see BrokerCPU.Busy
-	Limit *Limit            `json:"limit,omitempty"` // if not Good
+	Busy  map[report.Stage]float64 `json:"busy,omitempty"`  // see BrokerCPU.Busy
+	Limit *report.Limit            `json:"limit,omitempty"` // if not Good
 
-	fullest stageLoad
+	fullest report.StageLoad
 }
 
 func sweepCommand(name string, m *mode) *cobra.Command {
 	from := 1000.0
-	upTo := float64(rateMax)
+	upTo := float64(generator.RateMax)
 	factor := 1.6
 	limit := 5 * time.Millisecond
 	hold := 30 * time.Second
@@ -81,18 +84,18 @@ confirm it with a longer run. --duration applies to each step. The default workl
 	fs.Float64Var(&factor, "factor", factor, "multiply the send rate by this factor from one step of the benchmark to the next")
 	fs.DurationVar(&limit, "p99", limit, "limit on p99 latency (delivery time for e2e and mixed, otherwise response time)")
 	fs.DurationVar(&hold, "hold", hold, "how long to run at the highest rate found, to confirm that latency stays within --p99")
-	return withWorkload(cmd, options, &out, func(ctx context.Context, o Options, stdout, stderr io.Writer) error {
+	return withWorkload(cmd, options, &out, func(ctx context.Context, o generator.Options, stdout, stderr io.Writer) error {
 		switch {
-		case !(upTo > 0 && upTo <= rateMax):
-			return usageErrorf("--up-to %g: expected a rate above 0 and at most %d", upTo, rateMax)
+		case !(upTo > 0 && upTo <= generator.RateMax):
+			return usageErrorf("--up-to %g: expected a rate above 0 and at most %d", upTo, generator.RateMax)
 		case !(from > 0 && from <= upTo):
 			return usageErrorf("--from %g: expected a rate above 0 and at most --up-to %g", from, upTo)
 		case !(factor >= sweepPrecision && factor <= sweepFactorMax):
 			return usageErrorf("--factor %g: expected %g to %d", factor, sweepPrecision, sweepFactorMax)
 		case limit <= 0:
 			return usageErrorf("--p99 %v: expected a time above 0s", limit)
-		case hold < time.Second || hold > durationMax:
-			return usageErrorf("--hold %v: expected 1s to %v", hold, durationMax)
+		case hold < time.Second || hold > generator.DurationMax:
+			return usageErrorf("--hold %v: expected 1s to %v", hold, generator.DurationMax)
 		}
 		s := &sweep{LimitNs: limit, upTo: upTo}
 		if err := s.run(ctx, o, from, upTo, factor, hold, stderr); err != nil {
@@ -107,7 +110,7 @@ confirm it with a longer run. --duration applies to each step. The default workl
 }
 
 // run raises the rate until a step fails, bisects, and confirms the result with a longer run.
-func (s *sweep) run(ctx context.Context, o Options, from, upTo, factor float64, hold time.Duration, notes io.Writer) error {
+func (s *sweep) run(ctx context.Context, o generator.Options, from, upTo, factor float64, hold time.Duration, notes io.Writer) error {
 	defer func() { // also after an error, since the completed steps are still reported
 		slices.SortFunc(s.Points, func(a, b SweepPoint) int { return int(math.Copysign(1, a.Rate-b.Rate)) })
 		s.Knee = kneeOf(s.Points)
@@ -170,7 +173,7 @@ func (s *rateSearch) next(rate float64, passed bool) float64 {
 
 // measure returns the last attempt at a rate. After a failed first attempt, the rate passes if the
 // next two do, so that one machine hiccup does not end the search.
-func (s *sweep) measure(ctx context.Context, o Options, rate float64, notes io.Writer) (last SweepPoint, err error) {
+func (s *sweep) measure(ctx context.Context, o generator.Options, rate float64, notes io.Writer) (last SweepPoint, err error) {
 	for attempt := range 3 {
 		p, _, err := s.try(ctx, o, rate, notes)
 		if err != nil {
@@ -187,14 +190,14 @@ func (s *sweep) measure(ctx context.Context, o Options, rate float64, notes io.W
 }
 
 // try runs the workload once at a rate.
-func (s *sweep) try(ctx context.Context, o Options, rate float64, notes io.Writer) (SweepPoint, *Report, error) {
+func (s *sweep) try(ctx context.Context, o generator.Options, rate float64, notes io.Writer) (SweepPoint, *report.Report, error) {
 	o.Rate = rate
 	if len(s.Points) > 0 {
 		o.ProbeDir = "" // the device has been measured
 	}
-	rep, err := Run(ctx, o, notes)
+	rep, err := generator.Run(ctx, o, notes)
 	if ctx.Err() != nil {
-		err = errInterrupted
+		err = generator.ErrInterrupted
 	}
 	if err != nil {
 		return SweepPoint{}, nil, err
@@ -204,8 +207,8 @@ func (s *sweep) try(ctx context.Context, o Options, rate float64, notes io.Write
 		s.Conditions = &rep.Conditions
 	}
 
-	if rep.mishandled != "" {
-		s.Failures = append(s.Failures, fmt.Sprintf("at %s messages/s, the consumers had %s", grouped(int64(rate)), rep.mishandled))
+	if rep.Mishandled != "" {
+		s.Failures = append(s.Failures, fmt.Sprintf("at %s messages/s, the consumers had %s", report.Count(int64(rate)), rep.Mishandled))
 	}
 	p := s.evaluate(rate, rep)
 	why := ""
@@ -213,16 +216,16 @@ func (s *sweep) try(ctx context.Context, o Options, rate float64, notes io.Write
 		why = "  " + p.Why
 	}
 	fmt.Fprintf(notes, "%9s messages/s: p50 %s, p99 %s, p99.9 %s%s\n",
-		grouped(int64(rate)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns), why)
+		report.Count(int64(rate)), report.Duration(p.P50Ns), report.Duration(p.P99Ns), report.Duration(p.P999Ns), why)
 	return p, rep, nil
 }
 
-func (s *sweep) evaluate(rate float64, rep *Report) SweepPoint {
+func (s *sweep) evaluate(rate float64, rep *report.Report) SweepPoint {
 	l, what := rep.MainLatency()
 	p := SweepPoint{Rate: rate, Reached: rep.Rate, P50Ns: l.P50Ns, P99Ns: l.P99Ns, P999Ns: l.P999Ns, MaxNs: l.MaxNs, Seconds: rep.Seconds}
-	p.CPUNs = rep.cpuPerMessage()
+	p.CPUNs = rep.CPUPerMessage()
 	// Generator lag only increases latencies, so a step within the limit still passes.
-	lateOnly := slices.Equal(rep.Failures, []string{rep.lagFailure}) && l.P99Ns <= int64(s.LimitNs)
+	lateOnly := slices.Equal(rep.Failures, []string{rep.LagFailure}) && l.P99Ns <= int64(s.LimitNs)
 	switch {
 	case len(rep.Failures) > 0 && !lateOnly:
 		p.Why = rep.Failures[0]
@@ -231,10 +234,10 @@ func (s *sweep) evaluate(rate float64, rep *Report) SweepPoint {
 	default:
 		p.Good = true
 	}
-	p.Busy = rep.busy()
-	p.fullest = rep.fullest()
+	p.Busy = rep.Busy()
+	p.fullest = rep.Fullest()
 	if !p.Good {
-		p.Limit = rep.limit()
+		p.Limit = rep.FindLimit()
 	}
 	return p
 }
@@ -264,13 +267,14 @@ func kneeOf(points []SweepPoint) (rate float64) {
 }
 
 func (s *sweep) table() table.Writer {
-	t := newTable("messages/s", "reached", "p50", "p99", "p99.9", "max", "CPU per message", "fullest", "seconds", "")
+	t := report.NewTable("messages/s", "reached", "p50", "p99", "p99.9", "max", "CPU per message", "fullest", "seconds", "")
 	row := func(p SweepPoint, word string) {
 		if !p.Good {
 			word = p.Why
 		}
-		t.AppendRow(table.Row{grouped(int64(p.Rate)), grouped(int64(p.Reached)), short(p.P50Ns), short(p.P99Ns), short(p.P999Ns),
-			short(p.MaxNs), shortCPU(p.CPUNs), p.fullest, digits3(p.Seconds), word})
+		t.AppendRow(table.Row{report.Count(int64(p.Rate)), report.Count(int64(p.Reached)), report.Duration(p.P50Ns),
+			report.Duration(p.P99Ns), report.Duration(p.P999Ns),
+			report.Duration(p.MaxNs), report.CPUTime(p.CPUNs), p.fullest, report.ThreeDigits(p.Seconds), word})
 	}
 	for _, p := range s.Points {
 		word := ""
@@ -282,7 +286,7 @@ func (s *sweep) table() table.Writer {
 	for _, p := range s.HoldTimes {
 		row(p, "confirmed")
 	}
-	rightAlign(t, 1, 9)
+	report.RightAlign(t, 1, 9)
 	return t
 }
 
@@ -295,47 +299,49 @@ func (s *sweep) summary() string {
 	}
 	if s.Largest == s.upTo {
 		return fmt.Sprintf("%s messages/s keeps p99 below %v, confirmed over %.0f s; higher rates were not tried (--up-to)",
-			grouped(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
+			report.Count(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
 	}
 	return fmt.Sprintf("%s messages/s is the largest rate that keeps p99 below %v, confirmed over %.0f s",
-		grouped(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
+		report.Count(int64(s.Largest)), s.LimitNs, s.Hold.Seconds)
 }
 
 func (s *sweep) write(w io.Writer, markdown bool) {
-	s.first.writeConditions(w)
-	fmt.Fprintf(w, "\n%s\n\n- %s\n", render(s.table(), markdown), s.summary())
-	s.findings().write(w)
-	problems("", s.warnings(), s.Failures).write(w)
-	s.Hold.writeProfile(w, markdown)
+	s.first.WriteConditions(w)
+	fmt.Fprintf(w, "\n%s\n\n- %s\n", report.Render(s.table(), markdown), s.summary())
+	s.findings().Write(w)
+	report.Problems("", s.warnings(), s.Failures).Write(w)
+	s.Hold.WriteProfile(w, markdown)
 }
 
-func (s *sweep) findings() (all statements) {
+func (s *sweep) findings() (all report.Statements) {
 	if s.Knee > 0 {
-		all.add("latency rises steeply above %s messages/s", grouped(int64(s.Knee)))
+		all.Add("latency rises steeply above %s messages/s", report.Count(int64(s.Knee)))
 	}
 	if last := s.Points[len(s.Points)-1]; last.Limit != nil {
-		all.add("at %s messages/s, %s", grouped(int64(last.Rate)), last.Limit)
+		all.Add("at %s messages/s, %s", report.Count(int64(last.Rate)), last.Limit)
 	}
 	return all
 }
 
-func (s *sweep) warnings() []string { return warnings([]*Report{s.first, cmp.Or(s.Hold, s.first)}) }
+func (s *sweep) warnings() []string {
+	return report.Warnings([]*report.Report{s.first, cmp.Or(s.Hold, s.first)})
+}
 
-func (s *sweep) page() *page {
-	p := newPage(s.first)
+func (s *sweep) page() *report.Page {
+	p := report.NewPage(s.first)
 	p.Title = "sweep: " + s.summary()
 	p.Results = s.findings()
 	p.Warnings = s.warnings()
 	p.Failures = s.Failures
-	p.setFlame(s.Hold)
-	p.add(s.table())
+	p.SetFlame(s.Hold)
+	p.Add(s.table())
 	for _, x := range s.Points {
-		p.Points = append(p.Points, pagePoint{Rate: x.Rate, P50: float64(x.P50Ns) / 1e6, P99: float64(x.P99Ns) / 1e6,
+		p.Points = append(p.Points, report.PagePoint{Rate: x.Rate, P50: float64(x.P50Ns) / 1e6, P99: float64(x.P99Ns) / 1e6,
 			P999: float64(x.P999Ns) / 1e6})
 	}
 	if s.Hold != nil {
-		p.Headline = headline([]*Report{s.Hold})
-		p.Lines = append(p.Lines, lineOf(grouped(int64(s.Largest))+" messages/s", s.Hold))
+		p.Headline = report.Headline([]*report.Report{s.Hold})
+		p.Lines = append(p.Lines, report.LineOf(report.Count(int64(s.Largest))+" messages/s", s.Hold))
 	}
 	return p
 }

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchreport "peregrine/bench/report"
 	"peregrine/internal/exit"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
@@ -51,7 +53,7 @@ func TestBenchDeletesOnlyWhatItCreated(t *testing.T) {
 		if got := s.topicsAndGroups(); !slices.Equal(got, want) {
 			t.Errorf("after %s:\n got %q\nwant %q", c.line, got, want)
 		}
-		var report bench.Report
+		var report benchreport.Report
 		s.check(json.Unmarshal([]byte(out.String()), &report))
 		if report.BrokerCPU == nil || report.BrokerCPU.PerMessageNs <= 0 {
 			t.Errorf("%s reports no CPU time: %s", c.line, &out)
@@ -62,12 +64,12 @@ func TestBenchDeletesOnlyWhatItCreated(t *testing.T) {
 // Of the amounts 0 to 99, each of these filters selects 2.
 func TestBenchConsumersGetWhatTheirFilterSelects(t *testing.T) {
 	s := startServer(t, "enablePropertyFilter=true")
-	runToEnd := func(t *testing.T, mode, protocol, filter, topic string) *bench.Report {
+	runToEnd := func(t *testing.T, mode, protocol, filter, topic string) *benchreport.Report {
 		o, _ := bench.OptionsOf(mode)
 		o.Addr, o.Protocol, o.Filter, o.Tags, o.Topic = s.addr, protocol, filter, "T##", topic
 		o.Group, o.Topics, o.Queues, o.Groups, o.Warmup, o.Rate = topic, 2, 2, 2, 0, 0
 		o.Connections, o.Backlog = min(o.Connections, 1), min(o.Backlog, 400)
-		o.MessageLimit, o.Progress = 400, &bench.Progress{}
+		o.MessageLimit, o.Progress = 400, &generator.Progress{}
 		ctx, stop := context.WithCancel(t.Context())
 		go func() {
 			for !o.Progress.IsComplete.Load() && ctx.Err() == nil {
@@ -75,13 +77,13 @@ func TestBenchConsumersGetWhatTheirFilterSelects(t *testing.T) {
 			}
 			stop()
 		}()
-		report, err := bench.Run(ctx, o, io.Discard)
+		report, err := generator.Run(ctx, o, io.Discard)
 		testutil.Must(t, err)
 		return report
 	}
 	t.Run("a backlog that bench fills", func(t *testing.T) {
 		t.Parallel()
-		g := runToEnd(t, "catchup", "pull", "amount<50", bench.DefaultTopic+"filled").Consume.Groups[0]
+		g := runToEnd(t, "catchup", "pull", "amount<50", generator.DefaultTopic+"filled").Consume.Groups[0]
 		if g.Received == 0 || g.Received >= 400 || g.Lost > 0 {
 			t.Errorf("a filter for half of 400 messages gives %+v", g)
 		}
@@ -91,7 +93,7 @@ func TestBenchConsumersGetWhatTheirFilterSelects(t *testing.T) {
 			for _, mode := range []string{"e2e", "catchup"} {
 				t.Run(protocol+"/"+kind+"/"+mode, func(t *testing.T) {
 					t.Parallel()
-					topic := bench.DefaultTopic + protocol + kind + mode
+					topic := generator.DefaultTopic + protocol + kind + mode
 					if mode == "catchup" {
 						// On a slow machine, bench would fill the backlog in several runs. Each run
 						// begins the amounts again, so the number of matches would vary.
@@ -100,7 +102,7 @@ func TestBenchConsumersGetWhatTheirFilterSelects(t *testing.T) {
 					report := runToEnd(t, mode, protocol, filter, topic)
 					testutil.Equal(t, "the groups", len(report.Consume.Groups), 2)
 					for _, g := range report.Consume.Groups {
-						testutil.Equal(t, "the group's result", g, bench.GroupResult{Name: g.Name, Received: 8})
+						testutil.Equal(t, "the group's result", g, benchreport.GroupResult{Name: g.Name, Received: 8})
 					}
 				})
 			}
@@ -156,13 +158,14 @@ func TestBenchRunDeliversEachKindByEachProtocol(t *testing.T) {
 	before := s.topicsAndGroups()
 	var out, notes strings.Builder
 	Main("", []string{"bench", "run", file, "--json", "--addr", s.addr}, &out, &notes) // a busy machine can miss the rate
-	var result struct{ Rounds []bench.WorkloadReport }
+	var result struct{ Rounds []benchreport.WorkloadReport }
 	if err := json.Unmarshal([]byte(out.String()), &result); err != nil || len(result.Rounds[0].Streams) != 12 {
 		t.Fatalf("%v\n%s%s", err, &notes, &out)
 	}
 	for _, stream := range result.Rounds[0].Streams {
 		got := stream.Consume.Groups[0]
-		if want := (bench.GroupResult{Name: got.Name, Received: stream.Offered}); got != want || got.Received == 0 || stream.Errors != nil {
+		if want := (benchreport.GroupResult{Name: got.Name, Received: stream.Offered}); got != want || got.Received == 0 ||
+			stream.Errors != nil {
 			t.Errorf("%s: %+v of %d messages, errors %v", stream.Name, got, stream.Offered, stream.Errors)
 		}
 		if len(stream.Phases) != 2 || stream.Series[1].Offered > 0 {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchreport "peregrine/bench/report"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 )
@@ -52,10 +54,10 @@ func (b *MeasuredBroker) Command(user, line string) *exec.Cmd {
 
 // Send runs user b for 3 s at a rate, or at full speed if that is 0. It also returns the broker's
 // µs of CPU per message.
-func (b *MeasuredBroker) Send(rate float64) (_ *bench.Report, cpu float64) {
+func (b *MeasuredBroker) Send(rate float64) (_ *benchreport.Report, cpu float64) {
 	o, _ := bench.OptionsOf("send")
 	o.Addr = b.Addr()
-	o.Topic = bench.DefaultTopic + "B"
+	o.Topic = generator.DefaultTopic + "B"
 	o.Rate = rate
 	o.Warmup = 0
 	o.Duration = 3 * time.Second
@@ -63,7 +65,7 @@ func (b *MeasuredBroker) Send(rate float64) (_ *bench.Report, cpu float64) {
 		o.Security.Credentials = wire.Credentials{AccessKey: "b", SecretKey: TenantPassword}
 	}
 	before, _ := sysio.CPUOf(b.Process.Pid())
-	report, err := bench.Run(b.T.Context(), o, io.Discard)
+	report, err := generator.Run(b.T.Context(), o, io.Discard)
 	if err != nil {
 		b.T.Fatal(err)
 	}

@@ -16,7 +16,7 @@ const unlimitedRate = 10_000_000
 // readOpenMessaging reads a file of OpenMessaging Benchmark as one stream. Each connection serves
 // all topics, as the clients of RocketMQ do.
 func (w *Workload) readOpenMessaging(root *yaml.Node) error {
-	s := Stream{Name: "openmessaging", Line: root.Line, Kind: Normal, Protocol: "pull", Batch: 1, IsEven: true}
+	s := Stream{Name: "openmessaging", Line: root.Line, Kind: Normal, Protocol: ProtocolPull, Batch: 1, IsEven: true}
 	body := Body{Weight: 1}
 	minutes, warmupMinutes := 0, 1
 	var rate, backlogGB int

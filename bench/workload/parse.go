@@ -98,13 +98,13 @@ var streamName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,60}$`)
 var topicName = regexp.MustCompile(`^[A-Za-z0-9_%|-]{1,120}$`)
 
 func (w *Workload) readStream(node *yaml.Node) error {
-	s := Stream{Line: node.Line, Kind: Normal, Protocol: "pull", Topics: 1, Queues: 8, Batch: 1, Groups: 1, Consumers: 4,
+	s := Stream{Line: node.Line, Kind: Normal, Protocol: ProtocolPull, Topics: 1, Queues: 8, Batch: 1, Groups: 1, Consumers: 4,
 		LaggingGroups: 1}
 	size := 1024
 	given, err := fields{
 		"name":       scalar(&s.Name, "1 to 60 letters, digits, - and _", streamName.MatchString),
 		"kind":       oneOf(&s.Kind, Normal, Ordered, Delayed, Transactional),
-		"protocol":   oneOf(&s.Protocol, "pull", "pop", "grpc"),
+		"protocol":   oneOf(&s.Protocol, ProtocolPull, ProtocolPop, ProtocolGRPC),
 		"topic":      scalar(&s.Topic, "1 to 120 letters, digits and the signs _ - % |", topicName.MatchString),
 		"topics":     integer(&s.Topics, 1, countMax),
 		"queues":     integer(&s.Queues, 1, countMax),

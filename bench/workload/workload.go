@@ -131,3 +131,10 @@ func readPayload(path string) (Body, error) {
 	}
 	return Body{Bytes: len(content), Weight: 1, Content: content}, err
 }
+
+// The values of Stream.Protocol.
+const (
+	ProtocolPull = "pull" // Remoting, with consumers that pull
+	ProtocolPop  = "pop"  // Remoting, with consumers that pop and acknowledge
+	ProtocolGRPC = "grpc" // the producers and push consumers of RocketMQ 5's SDKs
+)

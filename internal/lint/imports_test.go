@@ -88,7 +88,7 @@ var trees = map[string]tree{
 		"internal/stalls internal/sysio internal/uplot perf wire"},
 	"bench": {imports: "broker/filter internal/exit internal/loop internal/message internal/stagetime internal/sysio internal/uplot " +
 		"internal/stalls internal/syncprobe internal/terminal wire wire/client",
-		layers: []string{"cpuprofile/profiletest", "cpuprofile workload", "."}},
+		layers: []string{"cpuprofile/profiletest", "cpuprofile workload", "report requests", "benchtest measure", "generator", "."}},
 	"store": {imports: foundation + "internal/plural", layers: []string{
 		"format migrate/rocksdb",
 		"internal/base inspect", // the verifier shares no rules with recovery, so each checks the other
@@ -135,7 +135,7 @@ var trees = map[string]tree{
 		layers: []string{"cmdline", "commands doctor dump security", "."},
 	},
 	"embedded": {imports: "broker/tables/topics internal/config node wire"},
-	"interop":  {imports: foundation + "bench internal/plural wire wire/client", layers: []string{".", "compare faults soak"}},
+	"interop":  {imports: foundation + "bench bench/* internal/plural wire wire/client", layers: []string{".", "compare faults soak"}},
 }
 
 // testOnly packages may be imported by tests and by each other.

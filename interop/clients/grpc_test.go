@@ -19,6 +19,8 @@ import (
 	"syscall"
 	"testing"
 
+	benchreport "peregrine/bench/report"
+
 	pb "github.com/apache/rocketmq-clients/golang/v5/protocol/v2"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
@@ -148,7 +150,7 @@ func TestBenchDrivesGRPC(t *testing.T) {
 	var stdout, stderr strings.Builder
 	line := "e2e --protocol grpc --grpc-tls --rate 0 --warmup 0s --duration 200ms --inflight 2 --json --addr " + p.Addr()
 	code := exit.Run(bench.Command(), strings.Fields(line), &stdout, &stderr)
-	var report bench.Report
+	var report benchreport.Report
 	if err := json.Unmarshal([]byte(stdout.String()), &report); code != 0 || err != nil {
 		t.Fatalf("exit code %d, %v: %s", code, err, stderr.String())
 	}

@@ -8,6 +8,9 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchreport "peregrine/bench/report"
+	benchworkload "peregrine/bench/workload"
 	"peregrine/wire"
 )
 
@@ -21,7 +24,7 @@ var expressions = map[string]string{"none": "", "tag": "tag-00", "sql": "amount 
 const popInvisible = 2 * time.Hour
 
 // options returns a load of the generator on count topics of a store, with the store's messages.
-func (shape storeShape) options(mode, addr string, first, count int) bench.Options {
+func (shape storeShape) options(mode, addr string, first, count int) generator.Options {
 	o, _ := bench.OptionsOf(mode)
 	o.Addr = addr
 	o.Topics = count
@@ -41,7 +44,7 @@ func (shape storeShape) options(mode, addr string, first, count int) bench.Optio
 
 // options returns the background load of a workload: new groups and, if they are live, a producer
 // that sends as fast as they can follow.
-func (w workload) options(s *side, duration time.Duration) bench.Options {
+func (w workload) options(s *side, duration time.Duration) generator.Options {
 	o := w.storeShape.options("catchup", s.Addr(), w.first, w.read)
 	o.Backlog = 0 // whatever the topics have
 	if w.lag == "live" {
@@ -51,12 +54,12 @@ func (w workload) options(s *side, duration time.Duration) bench.Options {
 	}
 	o.Duration = duration
 	o.Protocol = w.protocol
-	if w.protocol == bench.ProtocolGRPC {
+	if w.protocol == benchworkload.ProtocolGRPC {
 		o.GRPCAddr = s.grpc
 		o.Batch = 1
 	}
 	o.Inflight = max(1, min(liveWindow, requestBytesMax/w.size)/o.Batch)
-	if w.protocol != bench.ProtocolPull {
+	if w.protocol != benchworkload.ProtocolPull {
 		o.PullBatch = min(o.PullBatch, requestBytesMax/w.size) // the response must fit in a frame
 		o.Invisible = popInvisible
 	}
@@ -68,7 +71,7 @@ func (w workload) options(s *side, duration time.Duration) bench.Options {
 	return o
 }
 
-// startOf assigns the topics to the groups in turn; see bench.Options.StartOf.
+// startOf assigns the topics to the groups in turn; see generator.Options.StartOf.
 func (w workload) startOf(group, topic int) (skipped float64, reads bool) {
 	if w.places == "spread" {
 		skipped = float64(group) / float64(w.groups) / 2
@@ -79,15 +82,15 @@ func (w workload) startOf(group, topic int) (skipped float64, reads bool) {
 
 // generatedLoad is a background load that the load generator makes.
 type generatedLoad struct {
-	state   bench.Progress
+	state   generator.Progress
 	started chan struct{}
 	done    chan struct{} // closed when the next two are set
-	report  *bench.Report
+	report  *benchreport.Report
 	err     error
 }
 
 // prepareLoad returns when the generator has connected its clients. The end of ctx ends the load.
-func prepareLoad(ctx context.Context, o bench.Options) (*generatedLoad, error) {
+func prepareLoad(ctx context.Context, o generator.Options) (*generatedLoad, error) {
 	l := &generatedLoad{started: make(chan struct{}), done: make(chan struct{})}
 	connected := make(chan struct{})
 	o.Progress = &l.state
@@ -100,7 +103,7 @@ func prepareLoad(ctx context.Context, o bench.Options) (*generatedLoad, error) {
 	}
 	go func() {
 		defer close(l.done)
-		l.report, l.err = bench.Run(ctx, o, io.Discard)
+		l.report, l.err = generator.Run(ctx, o, io.Discard)
 	}()
 	select {
 	case <-connected:

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"syscall"
 
-	"peregrine/bench"
+	"peregrine/bench/measure"
 	"peregrine/wire"
 )
 
@@ -110,7 +110,7 @@ func (s *side) placeBacklog(ctx context.Context, w workload, content *storeConte
 	for start := 0; start < logBytes; start += logFileBytes {
 		file := filepath.Join(s.logDir(), fileName(int64(start)))
 		if lag == "disk" {
-			err = errors.Join(err, bench.EvictFile(s.pid, file, logBytes-start))
+			err = errors.Join(err, measure.EvictFile(s.pid, file, logBytes-start))
 		} else { // the launcher charges the pages to the broker's cgroup
 			line := slices.Concat(s.launcher, []string{"dd", "if=" + file, "of=/dev/null", "bs=1M",
 				fmt.Sprint("count=", (logBytes-start)>>20+1)})

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"peregrine/bench"
+	benchreport "peregrine/bench/report"
 )
 
 // publish replaces the draws in the documents. The chart has the ratios, so the table has only the
@@ -26,7 +26,7 @@ func (rep *drawsReport) publish(conditions string) error {
 	text := fmt.Sprintf("%s\nCells list %s.\n%s\n%s", table, strings.Join(names, " / "), conditions, rep.summary(names[:1]))
 	err := errors.Join(publish(resultsFile, "draws", text), os.WriteFile(drawsChartFile, rep.chart(), 0o644))
 	for _, language := range []readmeLanguage{inEnglish, inChinese} {
-		sentence := fmt.Sprintf(language.draws, len(rep.results), bench.Median(rates), slices.Min(rates))
+		sentence := fmt.Sprintf(language.draws, len(rep.results), benchreport.Median(rates), slices.Min(rates))
 		if failed := rep.failedDraws(); failed > 0 {
 			sentence += fmt.Sprintf(language.failedDraws, failed)
 		}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"peregrine/bench"
+	benchreport "peregrine/bench/report"
 )
 
 // drawsFile gets a line with a drawResult as soon as a draw has ended.
@@ -169,7 +169,7 @@ func (rep *drawsReport) summary(others []string) (text string) {
 		if rates, cpus := rep.advantages(side); len(rates) > 0 {
 			text += fmt.Sprintf(
 				"Against %s, in the %d of %d draws with figures: worst rate ratio %.2f, median %.2f; median CPU ratio %.2f.\n",
-				name, len(rates), len(rep.results), slices.Min(rates), bench.Median(rates), bench.Median(cpus))
+				name, len(rates), len(rep.results), slices.Min(rates), benchreport.Median(rates), benchreport.Median(cpus))
 		}
 	}
 	if err := rep.failure(); err != nil {

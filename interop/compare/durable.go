@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
 	"peregrine/internal/sysio"
 )
 
@@ -245,7 +245,7 @@ func (d *durableComparison) prepareSide(ctx context.Context, s *side, r *row) er
 		if s.isApache() { // it needs only the topic, and cold replicas time out under a deep pipeline
 			messages = o.Queues
 		}
-		if err := bench.Fill(ctx, o, messages); err != nil {
+		if err := generator.Fill(ctx, o, messages); err != nil {
 			return err
 		}
 	}

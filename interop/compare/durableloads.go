@@ -11,7 +11,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
+	"peregrine/bench/measure"
 	"peregrine/wire"
 	"peregrine/wire/client"
 )
@@ -120,7 +121,7 @@ func (d *durableComparison) measureBesideProducer(ctx context.Context, s *side, 
 
 // measureBesideReader also runs the application alone, so that both runs meet the same noise.
 func (d *durableComparison) measureBesideReader(ctx context.Context, s *side, r *row, duration time.Duration) (sample, error) {
-	reader := &row{name: "reader", mode: "catchup", change: func(o *bench.Options) {
+	reader := &row{name: "reader", mode: "catchup", change: func(o *generator.Options) {
 		o.Group += "_reader"
 		o.Size = bodyBytes
 		o.Backlog = int(backlogMargin * standard.bytes() * d.applicationDuration.Seconds() / (bodyBytes + recordOverhead))
@@ -128,7 +129,7 @@ func (d *durableComparison) measureBesideReader(ctx context.Context, s *side, r 
 	if !s.warmed[reader.name] { // the warm-up, whose volume has no limits, writes the backlog
 		s.warmed[reader.name] = true
 		o := reader.options(s.Addr(), 0)
-		if err := bench.Fill(ctx, o, o.Backlog); err != nil {
+		if err := generator.Fill(ctx, o, o.Backlog); err != nil {
 			return sample{}, err
 		}
 	}
@@ -159,7 +160,7 @@ func (s *side) evictBacklog(ctx context.Context) error {
 	end := int(now.logBytes) - keptBytes
 	for start := 0; start < end && err == nil; start += logFileBytes {
 		length := min(end-start, logFileBytes) &^ (os.Getpagesize() - 1)
-		err = bench.EvictFile(s.pid, filepath.Join(dir, fileName(int64(start))), length)
+		err = measure.EvictFile(s.pid, filepath.Join(dir, fileName(int64(start))), length)
 	}
 	return err
 }
@@ -178,7 +179,7 @@ func (s *side) measureRecordBytes(ctx context.Context, load *row) (float64, erro
 	const messages = 64
 	o := load.options(s.Addr(), 0)
 	before, beforeErr := s.readCounters(ctx)
-	fillErr := bench.Fill(ctx, o, messages)
+	fillErr := generator.Fill(ctx, o, messages)
 	after, afterErr := s.readCounters(ctx)
 	return (after.logBytes - before.logBytes) / messages, errors.Join(beforeErr, fillErr, afterErr)
 }

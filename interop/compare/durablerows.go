@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
 )
 
 // deployment says where the stores of a row are.
@@ -49,8 +49,8 @@ func (l *durableLoad) limitsOf(s *side) limits {
 }
 
 // sendsOf returns a closed loop of sends, to a topic that the small application does not read.
-func sendsOf(connections, inflight, size int) func(*bench.Options) {
-	return func(o *bench.Options) {
+func sendsOf(connections, inflight, size int) func(*generator.Options) {
+	return func(o *generator.Options) {
 		o.Topic += "Sends"
 		o.Connections = connections
 		o.Inflight = inflight
@@ -66,7 +66,7 @@ var (
 	// The bodies of the warm-up are small, because Apache's image keeps them until its last row.
 	apacheWarmupLoads = []*row{
 		{mode: "send", change: sendsOf(4, 32, 128)},
-		{mode: "e2e", change: func(o *bench.Options) { o.Rate = 10_000 }},
+		{mode: "e2e", change: func(o *generator.Options) { o.Rate = 10_000 }},
 	}
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
 	"peregrine/wire/client"
 )
 
@@ -194,7 +194,7 @@ func fillStore(ctx context.Context, s *side, shape storeShape) (storeContent, er
 		content.Messages[topic*shape.queues+queue] += shape.batch
 		return queue*shape.topics + topic
 	}
-	if err := bench.Fill(ctx, o, shape.logMB*1e6/(shape.size+recordOverhead)); err != nil {
+	if err := generator.Fill(ctx, o, shape.logMB*1e6/(shape.size+recordOverhead)); err != nil {
 		return content, err
 	}
 	info, err := runtimeInfo(ctx, s.Addr(), client.Security{})

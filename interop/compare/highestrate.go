@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
 )
 
 // searchDuration is the length of the short runs that find where the rounds begin.
@@ -27,7 +27,7 @@ var p99Bounds = []float64{10, 20, 50, 100, 200, 500, 1000}
 var highestRateRow = rowAtRate(10_000)
 
 func rowAtRate(rate float64) *row {
-	return &row{name: "highest-rate", mode: "e2e", change: func(o *bench.Options) {
+	return &row{name: "highest-rate", mode: "e2e", change: func(o *generator.Options) {
 		o.Size = bodyBytes
 		o.Rate = rate
 	}}

@@ -12,7 +12,9 @@ import (
 	"syscall"
 	"time"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchreport "peregrine/bench/report"
+	benchworkload "peregrine/bench/workload"
 	"peregrine/internal/sysio"
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -270,7 +272,7 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 	case r.isGenerated():
 		// Every queue gets its files now, however slow the broker is at creating them.
 		o := r.options(s.Addr(), 0)
-		err = bench.Fill(ctx, o, max(o.Backlog, o.Queues))
+		err = generator.Fill(ctx, o, max(o.Backlog, o.Queues))
 	}
 	if err != nil {
 		return err
@@ -354,7 +356,7 @@ func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time
 // measureGenerated saves the broker's profiles in the directory profiles, unless that is empty.
 func (c *comparison) measureGenerated(ctx context.Context, s *side, r *row, duration time.Duration, profiles string) (m sample, err error) {
 	o := r.options(s.Addr(), duration)
-	if o.Protocol == bench.ProtocolGRPC {
+	if o.Protocol == benchworkload.ProtocolGRPC {
 		o.GRPCAddr = s.grpc
 	}
 	if profiles != "" {
@@ -367,7 +369,7 @@ func (c *comparison) measureGenerated(ctx context.Context, s *side, r *row, dura
 		began, jitBefore = time.Now(), s.jitCPU()
 		before, beforeErr = s.cpu()
 	}
-	rep, err := bench.Run(ctx, o, io.Discard)
+	rep, err := generator.Run(ctx, o, io.Discard)
 	if err == nil {
 		err = errors.Join(beforeErr, s.awaitDispatch(ctx, o.Security))
 	}
@@ -390,7 +392,7 @@ func (c *comparison) measureGenerated(ctx context.Context, s *side, r *row, dura
 }
 
 // addReport takes the latencies and the problems of a run, and returns the number of its messages.
-func (m *sample) addReport(rep *bench.Report) uint64 {
+func (m *sample) addReport(rep *benchreport.Report) uint64 {
 	messages := rep.Acked
 	for _, e := range rep.Errors {
 		m.problems = append(m.problems, fmt.Sprintf("%d failed with %s", e.Count, e.Name))

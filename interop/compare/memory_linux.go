@@ -27,8 +27,8 @@ func touchMemory(n int) error {
 }
 
 // evictFiles removes the clean pages of the files that match a pattern from the page cache, even
-// if process pid has mapped them. bench.EvictFile reads the process's mappings once for each file,
-// which would take minutes with 10,000 queues.
+// if process pid has mapped them. measure.EvictFile reads the process's mappings once for each
+// file, which would take minutes with 10,000 queues.
 func evictFiles(pid int, pattern string) error {
 	mappings, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", pid))
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
+	"peregrine/bench/measure"
 	"peregrine/internal/sysio"
 )
 
@@ -27,12 +28,12 @@ const (
 
 // The rows that only the README has. Their titles are in readmeLines.
 var (
-	largeGRPCRow = &row{name: "grpc-large", setup: withGRPC, mode: "pull", change: func(o *bench.Options) {
+	largeGRPCRow = &row{name: "grpc-large", setup: withGRPC, mode: "pull", change: func(o *generator.Options) {
 		o.Size = 256 << 10
 		o.Backlog = 4000
 		o.PullBatch = 8 // keeps a response within requestBytesMax, as the draws do
 	}}
-	backlogRow = &row{name: "backlog", mode: "catchup", change: func(o *bench.Options) { o.Size = bodyBytes }}
+	backlogRow = &row{name: "backlog", mode: "catchup", change: func(o *generator.Options) { o.Size = bodyBytes }}
 	startRow   = &row{name: "start"}
 )
 
@@ -144,7 +145,7 @@ func (c *comparison) measureBacklog(ctx context.Context, s *side, duration time.
 	const passMax = 10 * time.Minute
 	var messages, cpu, jit float64
 	for total.seconds < duration.Seconds() {
-		if err := bench.EvictLog(s.pid, s.logDir()); err != nil {
+		if err := measure.EvictLog(s.pid, s.logDir()); err != nil {
 			return total, err
 		}
 		readBefore := diskReads(s.pid)

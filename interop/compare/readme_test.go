@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/bench"
+	benchreport "peregrine/bench/report"
 	"peregrine/internal/testutil"
 	"peregrine/wire"
 )
@@ -63,7 +63,7 @@ func TestOneRunWritesBothTablesAndBothCharts(t *testing.T) {
 
 func TestChartOfLatenciesSaysWhyItCannotBeTrusted(t *testing.T) {
 	for want, apache := range map[string]sample{
-		"(FAILED)":                    runWith(0, bench.GroupResult{Lost: 1}),
+		"(FAILED)":                    runWith(0, benchreport.GroupResult{Lost: 1}),
 		"(the control was disturbed)": {controlSlowest: 11},
 		"(Apache was not warm)":       {jit: 0.2},
 	} {
@@ -114,12 +114,12 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 		cells     string
 		hasFailed bool
 	}{
-		"lost message":     {withApache(runWith(0, bench.GroupResult{Lost: 1})), "**failed** | 1,000/s | –", true},
-		"loss and repeat":  {withApache(runWith(0, bench.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
-		"corrupt message":  {withApache(runWith(0, bench.GroupResult{Corrupt: 1})), "**failed** | 1,000/s | –", true},
-		"error":            {withApache(runWith(wire.ResponseSystemError, bench.GroupResult{})), "**failed** | 1,000/s | –", true},
-		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, bench.GroupResult{})), "500/s | 1,000/s | 2.0", false},
-		"repeated message": {withApache(runWith(0, bench.GroupResult{Duplicates: 20})), "500/s | 1,000/s | 2.0", false},
+		"lost message":     {withApache(runWith(0, benchreport.GroupResult{Lost: 1})), "**failed** | 1,000/s | –", true},
+		"loss and repeat":  {withApache(runWith(0, benchreport.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
+		"corrupt message":  {withApache(runWith(0, benchreport.GroupResult{Corrupt: 1})), "**failed** | 1,000/s | –", true},
+		"error":            {withApache(runWith(wire.ResponseSystemError, benchreport.GroupResult{})), "**failed** | 1,000/s | –", true},
+		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, benchreport.GroupResult{})), "500/s | 1,000/s | 2.0", false},
+		"repeated message": {withApache(runWith(0, benchreport.GroupResult{Duplicates: 20})), "500/s | 1,000/s | 2.0", false},
 		"cold JVM":         {withApache(sample{rate: 500, jit: 0.2}), "500/s (not warm) | 1,000/s | 2.0", false},
 		"broker's error":   {withError(sideError{peregrineName, errors.New("exited")}), "– | **failed** | –", true},
 		"other error":      {withError(errors.New("no JDK")), "**failed** | **failed** | –", true},
@@ -136,7 +136,7 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 
 func TestLossAfterARoundWithARepeatedMessageFailsTheRow(t *testing.T) {
 	rep := completeReport()
-	rep.add(syncRow, apacheName, []sample{runWith(0, bench.GroupResult{Duplicates: 1}), runWith(0, bench.GroupResult{Lost: 7})})
+	rep.add(syncRow, apacheName, []sample{runWith(0, benchreport.GroupResult{Duplicates: 1}), runWith(0, benchreport.GroupResult{Lost: 7})})
 	testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | **failed** |")
 	testutil.Contains(t, "the results page", rep.details(), "7 not received")
 }
@@ -187,10 +187,10 @@ func TestBoundIsTheLowestThatTheControlKeeps(t *testing.T) {
 
 // runWith returns a run of 500 messages a second with one group. Unless code is 0, seven requests
 // have failed with that code.
-func runWith(code wire.ResponseCode, group bench.GroupResult) sample {
-	rep := &bench.Report{Consume: &bench.ConsumeResult{Groups: []bench.GroupResult{group}}}
+func runWith(code wire.ResponseCode, group benchreport.GroupResult) sample {
+	rep := &benchreport.Report{Consume: &benchreport.ConsumeResult{Groups: []benchreport.GroupResult{group}}}
 	if code != 0 {
-		rep.Errors = []bench.ErrorCount{{Code: int32(code), Count: 7}}
+		rep.Errors = []benchreport.ErrorCount{{Code: int32(code), Count: 7}}
 	}
 	m := sample{rate: 500}
 	m.addReport(rep)

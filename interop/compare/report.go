@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strconv"
 
-	"peregrine/bench"
+	benchreport "peregrine/bench/report"
 )
 
 // report holds the medians of the rows. peregrine is the last side.
@@ -49,7 +49,7 @@ func medianOf(rounds []sample) (m sample) {
 		for _, round := range rounds {
 			values = append(values, *round.fields()[name])
 		}
-		*median = bench.Median(values)
+		*median = benchreport.Median(values)
 	}
 	for _, round := range rounds {
 		m.addProblems(round)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"peregrine/bench"
+	benchreport "peregrine/bench/report"
 	"peregrine/internal/testutil"
 )
 
@@ -39,9 +40,9 @@ func TestNeighbourRowsHaveTheirOwnTable(t *testing.T) {
 		t.Fatal(selected, err)
 	}
 	round := func(ms, controlMs int64) sample {
-		return neighbourSample(&bench.NeighbourRun{Neighbour: bench.NeighbourLoad{Rate: 30},
-			Application: bench.ApplicationResult{Delivery: &bench.Latency{P50Ns: ms * 1e6, P99Ns: 60e6}},
-			Control:     bench.ApplicationResult{Delivery: &bench.Latency{P50Ns: controlMs * 1e6, P99Ns: 40e6}}})
+		return neighbourSample(&bench.NeighbourRun{Neighbour: benchreport.NeighbourLoad{Rate: 30},
+			Application: bench.ApplicationResult{Delivery: &benchreport.Latency{P50Ns: ms * 1e6, P99Ns: 60e6}},
+			Control:     bench.ApplicationResult{Delivery: &benchreport.Latency{P50Ns: controlMs * 1e6, P99Ns: 40e6}}})
 	}
 	rep := &report{sides: []string{apacheName, "peregrine"}, conditions: "Medians."}
 	rep.add(selected[0], [][]sample{{{cpu: 20}}, {{cpu: 10}}})

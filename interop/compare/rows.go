@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchworkload "peregrine/bench/workload"
 	"peregrine/wire"
 )
 
@@ -37,7 +39,7 @@ type row struct {
 	name, title string
 	setup       setup
 	mode        string // of the load generator; or the application's protocol
-	change      func(*bench.Options)
+	change      func(*generator.Options)
 	// applicationRate is in messages per second. If it is set, the load is Application.java.
 	applicationRate int
 	// neighbour is the name of a bench.Neighbour. If it is set, the load is `bench neighbours`.
@@ -83,9 +85,9 @@ var (
 	grpcApplicationRow = &row{name: "app-grpc", title: "application, gRPC over TLS, 1,000/s", setup: withGRPC,
 		mode: "grpc", applicationRate: 1000}
 	pipelinedRow = &row{name: "4-queues", title: "pipelined send, 4 queues", mode: "send",
-		change: func(o *bench.Options) { o.Queues = 4 }}
+		change: func(o *generator.Options) { o.Queues = 4 }}
 	syncRow = &row{name: "sync", title: "pipelined send, SYNC_FLUSH", setup: syncFlush, mode: "send",
-		change: func(o *bench.Options) { o.Queues = 4 }}
+		change: func(o *generator.Options) { o.Queues = 4 }}
 )
 
 var fewQueueRows = []*row{
@@ -96,40 +98,41 @@ var fewQueueRows = []*row{
 	{name: "grpc-receive", title: "pipelined gRPC receive and acknowledge", setup: withGRPC, mode: "pull"},
 	pipelinedRow,
 	syncRow,
-	{name: "secured", title: "pipelined send, ACL and TLS", setup: secured, mode: "send", change: func(o *bench.Options) { o.Queues = 4 }},
+	{name: "secured", title: "pipelined send, ACL and TLS", setup: secured, mode: "send",
+		change: func(o *generator.Options) { o.Queues = 4 }},
 	{name: "pair", title: "pipelined send, SYNC_MASTER and slave", setup: paired, mode: "send",
-		change: func(o *bench.Options) { o.Queues = 4 }},
-	{name: "4k", title: "pipelined send, 4 KiB", mode: "send", change: func(o *bench.Options) { o.Size = 4096 }},
-	{name: "json", title: "pipelined send, JSON, key, 5 properties", mode: "send", change: func(o *bench.Options) {
+		change: func(o *generator.Options) { o.Queues = 4 }},
+	{name: "4k", title: "pipelined send, 4 KiB", mode: "send", change: func(o *generator.Options) { o.Size = 4096 }},
+	{name: "json", title: "pipelined send, JSON, key, 5 properties", mode: "send", change: func(o *generator.Options) {
 		o.Encoding, o.Keys, o.Properties = wire.EncodingJSON, true, 5
 	}},
-	{name: "connections", title: "send, 1,000 connections", mode: "send", change: func(o *bench.Options) {
+	{name: "connections", title: "send, 1,000 connections", mode: "send", change: func(o *generator.Options) {
 		o.Connections, o.Inflight = 1000, 1
 	}},
-	{name: "pull", title: "pull of a backlog in memory", mode: "pull", change: func(o *bench.Options) { o.Backlog = 100_000 }},
-	{name: "groups", title: "50 groups, 2,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
+	{name: "pull", title: "pull of a backlog in memory", mode: "pull", change: func(o *generator.Options) { o.Backlog = 100_000 }},
+	{name: "groups", title: "50 groups, 2,000 sends/s", mode: "e2e", change: func(o *generator.Options) {
 		o.Groups, o.PullConnections, o.Rate = 50, 1, 2000
 	}},
 }
 
 // Thousands of queues come last, because they slow Apache down for as long as they exist.
 var manyQueueRows = []*row{
-	{name: "1k-queues", title: "pipelined send, 1,024 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 1024 }},
-	{name: "10k-queues", title: "pipelined send, 10,000 queues", mode: "send", change: func(o *bench.Options) { o.Queues = 10_000 }},
-	{name: "10k-consumers", title: "10,000 queues consumed, 10,000 sends/s", mode: "e2e", change: func(o *bench.Options) {
+	{name: "1k-queues", title: "pipelined send, 1,024 queues", mode: "send", change: func(o *generator.Options) { o.Queues = 1024 }},
+	{name: "10k-queues", title: "pipelined send, 10,000 queues", mode: "send", change: func(o *generator.Options) { o.Queues = 10_000 }},
+	{name: "10k-consumers", title: "10,000 queues consumed, 10,000 sends/s", mode: "e2e", change: func(o *generator.Options) {
 		o.Queues, o.Rate = 10_000, 10_000
 	}},
 }
 
 // options returns the load of a row that isGenerated.
-func (r *row) options(addr string, duration time.Duration) bench.Options {
+func (r *row) options(addr string, duration time.Duration) generator.Options {
 	o, _ := bench.OptionsOf(r.mode)
 	o.Addr, o.Encoding, o.Warmup, o.Duration, o.Drain = addr, wire.EncodingBinary, 0, duration, drainMax
 	if r.setup == secured {
 		o.Security, o.ProfileUser = securityOf(loadUser), adminUser
 	}
 	if r.setup == withGRPC {
-		o.Protocol = bench.ProtocolGRPC
+		o.Protocol = benchworkload.ProtocolGRPC
 	}
 	if r.change != nil {
 		r.change(&o)

@@ -14,7 +14,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchreport "peregrine/bench/report"
+	benchworkload "peregrine/bench/workload"
 )
 
 const (
@@ -42,7 +44,7 @@ type smallApplication struct {
 func nothingBeside() (sample, error) { return sample{}, nil }
 
 // runSmallApplication is the child process. It prints an empty line when the measurement begins,
-// and then a bench.Report.
+// and then a benchreport.Report.
 func runSmallApplication(ctx context.Context, description string) error {
 	var a smallApplication
 	if err := json.Unmarshal([]byte(description), &a); err != nil {
@@ -56,7 +58,7 @@ func runSmallApplication(ctx context.Context, description string) error {
 	o.Size = cmp.Or(a.Size, bodyBytes)
 	o.Keys = a.HasKeys
 	if a.GRPCAddr != "" {
-		o.Protocol = bench.ProtocolGRPC
+		o.Protocol = benchworkload.ProtocolGRPC
 		o.GRPCAddr = a.GRPCAddr
 	}
 	o.Properties = 1
@@ -67,7 +69,7 @@ func runSmallApplication(ctx context.Context, description string) error {
 	}
 	o.OmitsSeries = true
 	o.Started = func() { time.AfterFunc(o.Warmup, func() { fmt.Println() }) }
-	rep, err := bench.Run(ctx, o, io.Discard)
+	rep, err := generator.Run(ctx, o, io.Discard)
 	if err != nil {
 		return err
 	}
@@ -129,7 +131,7 @@ func (a smallApplication) measure(ctx context.Context, beside func() (sample, er
 	if m, err = beside(); err != nil {
 		return m, err
 	}
-	var rep bench.Report
+	var rep benchreport.Report
 	if err := json.NewDecoder(out).Decode(&rep); err != nil {
 		return m, fmt.Errorf("the small application gave no report: %w", err)
 	}

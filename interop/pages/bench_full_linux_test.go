@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/bench"
+	benchreport "peregrine/bench/report"
 	"peregrine/internal/testutil"
 	"peregrine/interop"
 )
@@ -66,7 +66,7 @@ func TestBenchFollowsAFailoverOfALockedDownCluster(t *testing.T) {
 	h.prints("admin", "cat /tmp/w.out", "ended")
 	t.Log(h.sh("admin", "cat /tmp/w.out /tmp/w.err"))
 
-	var result struct{ Rounds []bench.WorkloadReport }
+	var result struct{ Rounds []benchreport.WorkloadReport }
 	interop.Must(t, json.Unmarshal([]byte(h.sh("admin", "cat /tmp/w.json")), &result))
 	for _, s := range result.Rounds[0].Streams {
 		last := s.Series[len(s.Series)-1]

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/bench/generator"
 	"peregrine/interop"
 )
 
@@ -76,7 +77,7 @@ func fillLog(t *testing.T, b *interop.MeasuredBroker, size int, logBytes int64) 
 	o.Warmup = 0
 	o.Duration = time.Second
 	for sent := int64(0); sent < logBytes; {
-		report, err := bench.Run(t.Context(), o, io.Discard)
+		report, err := generator.Run(t.Context(), o, io.Discard)
 		interop.Must(t, err)
 		sent += int64(report.Acked) * int64(size+recordOverhead)
 	}

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"peregrine/bench"
+	"peregrine/bench/generator"
+	benchreport "peregrine/bench/report"
 	"peregrine/internal/exit"
 	"peregrine/interop"
 	"peregrine/wire"
@@ -53,7 +55,7 @@ func TestBenchDrivesApacheWithEachKindOfStream(t *testing.T) {
 	// A cold JVM misses the rate, so the exit code says nothing here.
 	exit.Run(bench.Command(), []string{"run", file, "--json", "--keep", "--drain", "1m", "-n", a.NameServer(), "--grpc", a.GRPCAddr()},
 		&out, &notes)
-	var result struct{ Rounds []bench.WorkloadReport }
+	var result struct{ Rounds []benchreport.WorkloadReport }
 	if err := json.Unmarshal([]byte(out.String()), &result); err != nil {
 		t.Fatalf("%v\n%s%s", err, &notes, &out)
 	}
@@ -92,7 +94,8 @@ func expectNoBenchNames(t *testing.T, addr string, list wire.RequestCode) {
 	defer c.Close()
 	res, err := c.Call(list, nil, nil)
 	interop.Must(t, err)
-	if body := string(res.Body); res.Code != 0 || strings.Contains(body, bench.DefaultTopic) || strings.Contains(body, "peregrine_bench") {
+	if body := string(res.Body); res.Code != 0 || strings.Contains(body, generator.DefaultTopic) ||
+		strings.Contains(body, "peregrine_bench") {
 		t.Errorf("request %v: code %d, %s", list, res.Code, body)
 	}
 }

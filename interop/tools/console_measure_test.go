@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"peregrine/bench"
+	"peregrine/bench/generator"
 	"peregrine/internal/loop"
 	"peregrine/interop"
 	"peregrine/wire"
@@ -30,7 +30,7 @@ func TestMeasureConsole(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	create := `{"topicConfigList":[{"topicName":"` + bench.DefaultTopic + `B","readQueueNums":16,"writeQueueNums":16}]}`
+	create := `{"topicConfigList":[{"topicName":"` + generator.DefaultTopic + `B","readQueueNums":16,"writeQueueNums":16}]}`
 	if _, err := conn.Do(remoting.Request{Code: wire.RequestUpdateAndCreateTopicList, Body: []byte(create)}, time.Minute); err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,8 @@ func TestMeasureConsole(t *testing.T) {
 
 func keepSearching(b *interop.MeasuredBroker, ctx context.Context, query string) {
 	for after := ""; ctx.Err() == nil; {
-		response, err := http.Get("http://" + b.HTTPAddr() + "/api/messages?topic=" + bench.DefaultTopic + "B&" + query + "&after=" + after)
+		response, err := http.Get("http://" + b.HTTPAddr() +
+			"/api/messages?topic=" + generator.DefaultTopic + "B&" + query + "&after=" + after)
 		if err != nil {
 			b.T.Error(err)
 			return

@@ -1,0 +1,65 @@
+package bench
+
+import (
+	"math"
+	"time"
+
+	"peregrine/bench/generator"
+	"peregrine/bench/report"
+	"peregrine/bench/workload"
+)
+
+// With SYNC_FLUSH, a broker takes all the operations that a volume gives it, up to one sync for
+// each send. On a smaller volume it syncs more messages together. So the count of the trial's
+// device is more than the workload needs, and the latency target decides how much less is enough.
+//
+// The constants describe docs/internals/group-commit.md on ext4, with a margin of about a quarter.
+const (
+	// operationsWaitedFor is how many operations of a saturated volume a slow send waits for: the
+	// sync that is running, a step of zeros, the journal, and the send's own sync.
+	operationsWaitedFor = 8
+	// bytesPerOperation allows for the largest write that a cloud volume counts as one operation,
+	// 256 KiB, and for the zeros that are written before each byte of the log.
+	bytesPerOperation = 100 << 10
+)
+
+// operationsFor returns the fewest operations a second with which the streams keep a p99 of target.
+// logRate is in bytes a second. usual is the trial's median latency, which a larger volume would
+// not shorten. It returns 0 if no volume would be enough.
+func operationsFor(streams []generator.Options, target, usual time.Duration, logRate float64) float64 {
+	waitMax := target - usual
+	for _, o := range streams {
+		switch o.Kind {
+		case workload.Transactional: // the half message and the commit wait one after the other
+			waitMax = min(waitMax, (target-usual)/2)
+		case workload.Ordered: // each producer must have its response before its next message is due
+			gap := float64(o.Connections) / (o.Rate * o.Shape.Peak())
+			waitMax = min(waitMax, time.Duration(2*gap*float64(time.Second)))
+		}
+	}
+	if waitMax <= 0 {
+		return 0
+	}
+	return math.Ceil(operationsWaitedFor/waitMax.Seconds() + logRate/bytesPerOperation)
+}
+
+func (c *capacity) calculateOperations(streams []generator.Options, reports []*report.Report, broker generator.BrokerState) {
+	if c.Calculated == nil || c.DiskOperations == nil {
+		return
+	}
+	k := c.Calculated
+	k.NeedsOperations = math.Ceil(*c.DiskOperations)
+	if c.target == 0 || broker["flushDiskType"] != "SYNC_FLUSH" {
+		return
+	}
+	var usual time.Duration
+	for _, rep := range reports {
+		latency, _ := rep.MainLatency()
+		usual = max(usual, time.Duration(latency.P50Ns))
+	}
+	needed := operationsFor(streams, c.target, usual, k.ReplicaRate)
+	// If the trial has missed its target, the count may be all that its device can do.
+	if needed > 0 && (needed < k.NeedsOperations || c.hasMissedTarget) {
+		k.NeedsOperations = needed
+	}
+}
