@@ -1,8 +1,14 @@
 // Package dataformat has the versions of the directories that peregrine keeps.
-// docs/reference/format-versions.md lists them, and says when a version must be raised.
+// docs/reference/format-versions.md lists them.
 //
 // A release that skipped what it does not understand would serve a state in which the store never
 // was. For example, a deleted user could send again. So a release refuses newer data instead.
+//
+// Raise a version with any change whose data an earlier release would misread or lose. Write the
+// new version before the first data that needs it, migrate the earlier data with a test, and add a
+// row to that page. Version 1 of a store and of a controller is what release 0.6.0 writes.
+// cli/releases_test.go opens a store that each release has really written, with every kind of
+// state, and compares its content.
 package dataformat
 
 import (
