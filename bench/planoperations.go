@@ -2,6 +2,7 @@ package bench
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"peregrine/bench/generator"
@@ -18,6 +19,9 @@ const (
 	// operationsWaitedFor is how many operations of a saturated volume a slow send waits for: the
 	// sync that is running, a step of zeros, the journal, and the send's own sync.
 	operationsWaitedFor = 8
+	// timerOperations come on top if the broker has timers. It saves them every few seconds in
+	// files of their own, and a sync of the log waits behind those writes.
+	timerOperations = 44
 	// bytesPerOperation allows for the largest write that a cloud volume counts as one operation,
 	// 256 KiB, and for the zeros that are written before each byte of the log.
 	bytesPerOperation = 100 << 10
@@ -27,20 +31,25 @@ const (
 // logRate is in bytes a second. usual is the trial's median latency, which a larger volume would
 // not shorten. It returns 0 if no volume would be enough.
 func operationsFor(streams []generator.Options, target, usual time.Duration, logRate float64) float64 {
-	waitMax := target - usual
-	for _, o := range streams {
-		switch o.Kind {
-		case workload.Transactional: // the half message and the commit wait one after the other
-			waitMax = min(waitMax, (target-usual)/2)
-		case workload.Ordered: // each producer must have its response before its next message is due
-			gap := float64(o.Connections) / (o.Rate * o.Shape.Peak())
-			waitMax = min(waitMax, time.Duration(2*gap*float64(time.Second)))
-		}
-	}
-	if waitMax <= 0 {
+	if target <= usual {
 		return 0
 	}
-	return math.Ceil(operationsWaitedFor/waitMax.Seconds() + logRate/bytesPerOperation)
+	background := 0.0
+	if slices.ContainsFunc(streams, func(o generator.Options) bool { return o.Kind == workload.Delayed }) {
+		background = timerOperations
+	}
+	needed := 0.0
+	for _, o := range streams {
+		operations, waitMax := operationsWaitedFor+background, (target - usual).Seconds()
+		switch o.Kind {
+		case workload.Transactional: // the half message and the commit wait one after the other
+			operations += operationsWaitedFor
+		case workload.Ordered: // a producer that waits for longer than two of its messages does not catch up
+			waitMax = min(waitMax, 2*float64(o.Connections)/(o.Rate*o.Shape.Peak()))
+		}
+		needed = max(needed, operations/waitMax)
+	}
+	return math.Ceil(needed + logRate/bytesPerOperation)
 }
 
 func (c *capacity) calculateOperations(streams []generator.Options, reports []*report.Report, broker generator.BrokerState) {
