@@ -86,7 +86,7 @@ func TestPlannedOperationsFollowFromTheTarget(t *testing.T) {
 		"a tight target":            {normal, 6 * ms, "SYNC_FLUSH", false, 1000},
 		"a device that is too slow": {normal, 6 * ms, "SYNC_FLUSH", true, 2010},
 		"a target below the median": {normal, ms, "SYNC_FLUSH", true, 1000},
-		"timers":                    {generator.Options{Rate: 1000, Kind: workload.Delayed}, 202 * ms, "SYNC_FLUSH", false, 270},
+		"timers":                    {generator.Options{Rate: 1000, Kind: workload.Delayed}, 202 * ms, "SYNC_FLUSH", false, 530},
 		"transactions":              {generator.Options{Rate: 1000, Kind: workload.Transactional}, 22 * ms, "SYNC_FLUSH", false, 810},
 		"blocking producers": {generator.Options{Rate: 1000, Kind: workload.Ordered, Connections: 8}, time.Second, "SYNC_FLUSH",
 			false, 510},

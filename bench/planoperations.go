@@ -22,6 +22,9 @@ const (
 	// timerOperations come on top if the broker has timers. It saves them every few seconds in
 	// files of their own, and a sync of the log waits behind those writes.
 	timerOperations = 44
+	// syncWaitMax applies to a looser target too. On a slower volume, the queues, the index and the
+	// offsets would take the operations that the log needs, and the sends would miss their rate.
+	syncWaitMax = 100 * time.Millisecond
 	// bytesPerOperation allows for the largest write that a cloud volume counts as one operation,
 	// 256 KiB, and for the zeros that are written before each byte of the log.
 	bytesPerOperation = 100 << 10
@@ -40,7 +43,7 @@ func operationsFor(streams []generator.Options, target, usual time.Duration, log
 	}
 	needed := 0.0
 	for _, o := range streams {
-		operations, waitMax := operationsWaitedFor+background, (target - usual).Seconds()
+		operations, waitMax := operationsWaitedFor+background, min(target-usual, syncWaitMax).Seconds()
 		switch o.Kind {
 		case workload.Transactional: // the half message and the commit wait one after the other
 			operations += operationsWaitedFor
