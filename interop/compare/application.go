@@ -163,8 +163,5 @@ func (c *comparison) measureApplication(ctx context.Context, s *side, r *row, du
 	m.p50 = result.P50.Seconds() * 1e3
 	m.p99 = result.P99.Seconds() * 1e3
 	m.addApplicationProblems(result, r.applicationRate)
-	if r.setup == replicated && !hasAllSlaves(s.Addr()) {
-		m.problems = append(m.problems, "the broker is no longer the master of two slaves that are in sync")
-	}
 	return m, err
 }

@@ -30,15 +30,16 @@ type draws struct {
 
 func (d *draws) parse(arguments []string) error {
 	pflag.Uint64Var(&d.seed, "seed", uint64(time.Now().Unix()), "seed of the draws; the default is the current time")
-	count := pflag.Int("count", 20, "number of workloads to draw")
+	count := pflag.Int("count", 8, "number of workloads to draw")
 	texts := pflag.StringArray("workload", nil, "run this workload, as key=value,..., instead of drawing; may be repeated. "+
 		"The keys, with their defaults:"+workloadHelp())
 	others := pflag.StringArray("side", nil, "also measure another peregrine, as NAME=BINARY; may be repeated")
 	pflag.StringVar(&d.binary, "binary", filepath.Join("bin", "peregrine"), "the new build, which is also the control and fills the stores")
 	pflag.BoolVar(&d.apache, "apache", true, "also measure Apache RocketMQ "+apacheVersion)
-	pflag.IntVar(&d.rounds, "rounds", 1, "interleaved runs of each workload on each broker; the report has their medians")
+	pflag.IntVar(&d.rounds, "rounds", readmeRounds, "interleaved runs of each workload on each broker; the report has their medians")
 	pflag.DurationVar(&d.duration, "duration", 4*time.Second, "length of one run")
-	pflag.DurationVar(&d.warm, "warm", time.Minute, "Apache's longest warm-up for each protocol; a further workload gets a quarter")
+	pflag.DurationVar(&d.warm, "warm", 2*time.Minute,
+		"Apache's longest warm-up for each workload, which ends when its JIT compiler is done")
 	pflag.StringVar(&d.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&d.keep, "keep", filepath.Join(os.TempDir(), "peregrine-draws"), "directory for the filled stores and "+drawsFile)
 	pflag.StringVar(&d.profiles, "profile", "", "save a CPU profile of the new build's last run of draw N in DIR/N; that costs some CPU")
@@ -49,8 +50,9 @@ func (d *draws) parse(arguments []string) error {
 	if min(d.rounds, *count) < 1 || d.duration <= 0 || pflag.NArg() > 0 {
 		return errors.New("expected only flags, and positive values of --rounds, --count and --duration; see --help")
 	}
-	if d.write && (!d.apache || len(*texts) > 0) {
-		return errors.New("--write publishes random draws against Apache; leave out --workload and --apache=false")
+	if d.write && (!d.apache || len(*texts) > 0 || d.rounds < readmeRounds) {
+		return errors.New("--write publishes three rounds of random draws against Apache; " +
+			"leave out --workload, --rounds and --apache=false")
 	}
 	for _, text := range *texts {
 		w, err := parseWorkload(text)
@@ -219,12 +221,9 @@ func (d *draws) warmUp(ctx context.Context, s *side, w workload) (err error) {
 	}
 	if s.isApache() {
 		duration = d.warm
-		if s.warmed[w.protocol] {
-			duration /= 4
-		}
-		s.warmed[w.protocol] = true
 	}
 	run := drawRun{smallDuration: peregrineWarmup, isWarmup: true}
+	quietTime := 0.0
 	for end := time.Now().Add(duration); time.Now().Before(end); {
 		run.duration = min(warmStep, max(time.Until(end), peregrineWarmup))
 		if isNewSyncLog { // see syncWarmup
@@ -235,7 +234,11 @@ func (d *draws) warmUp(ctx context.Context, s *side, w workload) (err error) {
 		if err != nil {
 			return err
 		}
-		if s.isApache() && m.seconds >= 1 && m.jit < warmJITShare {
+		quietTime += m.seconds
+		if m.jit >= warmJITShare {
+			quietTime = 0
+		}
+		if s.isApache() && quietTime >= warmStep.Seconds() {
 			break
 		}
 		run.smallDuration = max(m.period(), peregrineWarmup)
@@ -248,13 +251,35 @@ func (m sample) period() time.Duration {
 	return time.Duration(max(m.seconds, 50.0/smallRate) * float64(time.Second))
 }
 
-// measureRound adds one run to res. If the backlog ends early, the small application has been alone
-// for a while, and its latencies are too good. The run is then repeated once, and the small
-// application lasts only as long as the backlog did.
+// measureRound adds one round to res. A small backlog can end within a tenth of a second, which a
+// single pause of the machine would decide. So a round is the median of as many runs as it takes to
+// last for half of --duration.
 func (d *draws) measureRound(ctx context.Context, s *side, w workload, number int, res *sideResult) error {
+	const runsMax = 20
+	var runs []sample
+	seconds := 0.0
+	for seconds < d.duration.Seconds()/2 && len(runs) < runsMax {
+		m, err := d.measureRun(ctx, s, w, number, slices.Concat(res.Runs, runs))
+		if err != nil {
+			return err
+		}
+		runs = append(runs, m)
+		seconds += m.seconds
+		if len(m.problems) > 0 {
+			break
+		}
+	}
+	res.Runs = append(res.Runs, medianOf(runs))
+	return nil
+}
+
+// measureRun measures the workload once. If the backlog ends early, the small application has been
+// alone for a while, and its latencies are too good. The run is then repeated once, and the small
+// application lasts only as long as the backlog did.
+func (d *draws) measureRun(ctx context.Context, s *side, w workload, number int, earlier []sample) (sample, error) {
 	run := drawRun{duration: d.duration, smallDuration: d.duration}
-	if len(res.Runs) > 0 {
-		run.smallDuration = min(d.duration, medianOf(res.Runs).period())
+	if len(earlier) > 0 {
+		run.smallDuration = min(d.duration, medianOf(earlier).period())
 	}
 	if d.profiles != "" && s.name == peregrineName {
 		run.profileDir = filepath.Join(d.profiles, fmt.Sprint(number))
@@ -265,7 +290,7 @@ func (d *draws) measureRound(ctx context.Context, s *side, w workload, number in
 		m, err = d.runOnce(ctx, s, w, run)
 	}
 	if err != nil {
-		return err
+		return m, err
 	}
 	if m.rate == 0 {
 		m.problems = append(m.problems, "the groups received nothing in the measured period")
@@ -275,8 +300,7 @@ func (d *draws) measureRound(ctx context.Context, s *side, w workload, number in
 	}
 	fmt.Fprintf(os.Stderr, "  %-9s %s  %.2f s  JIT %.0f %%  %s\n",
 		s.name, m.describeOnVolume(), m.seconds, 100*m.jit, strings.Join(m.problems, "; "))
-	res.Runs = append(res.Runs, m)
-	return nil
+	return m, nil
 }
 
 type drawRun struct {

@@ -105,7 +105,8 @@ func TestPublishedDrawsShowEveryLossAndFailure(t *testing.T) {
 	image := readText(t, drawsChartFile)
 	testutil.Contains(t, "the chart", image, "FAILED: pull, 2 groups", "simulated standard disk", ">0.50<")
 	testutil.Equal(t, "the red bars", strings.Count(image, `class="loss"`), 1)
-	testutil.Contains(t, "the README", readText(t, readmeFile), "In [4 short", "was 2.00 times", "0.50 times**", "failed in 1 of them")
+	testutil.Contains(t, "the README", readText(t, readmeFile), "In [4 random", "was 2.00 times", "0.50 times**",
+		"peregrine failed in 1 of the workloads")
 	testutil.Contains(t, "the Chinese README", readText(t, chineseReadmeFile), "[4 种", "2.00，**最差为 0.50**", "其中 1 种")
 }
 

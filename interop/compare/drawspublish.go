@@ -27,8 +27,11 @@ func (rep *drawsReport) publish(conditions string) error {
 	err := errors.Join(publish(resultsFile, "draws", text), os.WriteFile(drawsChartFile, rep.chart(), 0o644))
 	for _, language := range []readmeLanguage{inEnglish, inChinese} {
 		sentence := fmt.Sprintf(language.draws, len(rep.results), benchreport.Median(rates), slices.Min(rates))
-		if failed := rep.failedDraws(); failed > 0 {
-			sentence += fmt.Sprintf(language.failedDraws, failed)
+		for side, name := range names {
+			hasPassed := func(res drawResult) bool { return len(res.Sides[side].Median.problems) == 0 }
+			if failed := len(slices.DeleteFunc(slices.Clone(rep.results), hasPassed)); failed > 0 {
+				sentence += fmt.Sprintf(language.failedDraws, name, failed)
+			}
 		}
 		err = errors.Join(err, publish(language.file, "draws", sentence+"\n"))
 	}

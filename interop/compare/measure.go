@@ -260,7 +260,7 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 		if err := s.start(ctx, &c.options, r.setup); err != nil {
 			return err
 		}
-		if r.setup == secured {
+		if r.setup.isSecured() {
 			if err := createLoadUser(s.Addr()); err != nil {
 				return err
 			}
@@ -348,6 +348,9 @@ func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time
 	if err != nil {
 		return m, err
 	}
+	if r.setup.isReplicated() && !s.hasAllSlaves(ctx, s.Addr()) {
+		m.problems = append(m.problems, "the broker is no longer the master of two slaves that are in sync")
+	}
 	anon, err := sysio.RssAnonOf(s.pid)
 	m.anon = float64(anon) / (1 << 20)
 	return m, errors.Join(err, ctx.Err())
@@ -433,7 +436,6 @@ func isDispatched(ctx context.Context, addr string, security client.Security) (b
 }
 
 func runtimeInfo(ctx context.Context, addr string, security client.Security) (map[string]string, error) {
-	security.TLS = nil // a handshake would count as the broker's work
 	c, err := security.Dial(ctx, addr, wire.EncodingJSON)
 	if err != nil {
 		return nil, err

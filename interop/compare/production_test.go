@@ -18,7 +18,7 @@ func readText(t *testing.T, file string) string {
 // enterCopyOfThePages changes to a directory in which the results can be published.
 func enterCopyOfThePages(t *testing.T) {
 	dir := t.TempDir()
-	testutil.Must(t, os.MkdirAll(filepath.Join(dir, filepath.Dir(readmeChartFile)), 0o755))
+	testutil.Must(t, os.MkdirAll(filepath.Join(dir, filepath.Dir(latencyChartFile)), 0o755))
 	for _, file := range []string{readmeFile, chineseReadmeFile, resultsFile} {
 		copied := filepath.Join(dir, file)
 		testutil.Must(t, os.MkdirAll(filepath.Dir(copied), 0o755))

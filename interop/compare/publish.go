@@ -11,7 +11,6 @@ const (
 	readmeFile        = "README.md"
 	chineseReadmeFile = "docs/zh/README.md"
 	resultsFile       = "docs/reference/performance.md"
-	readmeChartFile   = "docs/images/results.svg"
 	latencyChartFile  = "docs/images/latency.svg"
 	drawsChartFile    = "docs/images/draws.svg"
 )

@@ -20,9 +20,12 @@ func completeReport() *readmeReport {
 	for _, r := range readmeRows {
 		own := sample{cpu: 10, rate: 1000, downtime: 0.02, anon: 4, p50: 0.1, p99: 1, p999: 3, slowest: 7,
 			controlP50: 0.05, controlP99: 0.3, controlP999: 0.6, controlSlowest: 1.5}
-		rep.add(r, apacheName, []sample{{cpu: 20, rate: 500, anon: 4000, p50: 0.2, p99: 2, p999: 6, slowest: 14}})
-		rep.add(r, peregrineName, []sample{own})
-		rep.add(r, fourLoopsName, []sample{own})
+		for _, name := range detailSides {
+			rep.add(r, name, []sample{own})
+			if strings.HasPrefix(name, apacheName) {
+				rep.add(r, name, []sample{{cpu: 20, rate: 500, anon: 4000, p50: 0.2, p99: 2, p999: 6, slowest: 14}})
+			}
+		}
 	}
 	return rep
 }
@@ -38,23 +41,22 @@ func TestEveryRowOfTheReadmeIsShown(t *testing.T) {
 	}
 }
 
-func TestOneRunWritesBothTablesAndBothCharts(t *testing.T) {
+func TestOneRunWritesTheTablesAndTheChart(t *testing.T) {
 	enterCopyOfThePages(t)
 	rep := completeReport()
 	rep.p99Bound = 20
-	rep.add(popApplicationRow, peregrineName, []sample{{cpu: 10, p50: 0.1, p99: 4, anon: 31}})
+	rep.add(popApplicationRow, peregrineSyncName, []sample{{cpu: 10, p50: 0.1, p99: 4, anon: 31}})
 	rep.add(popApplicationRow, fourLoopsName, []sample{{cpu: 30}, {cpu: 90}, {cpu: 40}})
 	testutil.Must(t, rep.publish())
-	testutil.Contains(t, "the README", readText(t, readmeFile), "POP | 0.20 ms / 2.0 ms | 0.10 ms / 4.0 ms | 2.0 / 0.50 |",
-		"POP | 20 µs | 10 µs | 2.0 |", "under 20 ms | 500/s | 1,000/s | 2.0 |", "RssAnon was at most 31 MiB. It started in 20 ms.")
-	testutil.Contains(t, "the Chinese README", readText(t, chineseReadmeFile), "| 2.0 / 0.50 |", "31 MiB")
-	testutil.Contains(t, "the results", readText(t, resultsFile), "| 30 µs to 90 µs |",
-		"| SYNC_FLUSH, ext4, pull | 0.20 / 0.10 | 2.0 / 1.0 | 6.0 / 3.0 | 14 / 7.0 |")
+	testutil.Contains(t, "the README", readText(t, readmeFile),
+		"| measurement | peregrine, SYNC_FLUSH | Apache 5.5.0, SYNC_FLUSH | times better | Apache 5.5.0, ASYNC_FLUSH | times better |",
+		"POP | 0.10 ms / 4.0 ms | 0.20 ms / 2.0 ms | 2.0 / **0.50 (a loss)** | 0.20 ms / 2.0 ms | 2.0 / **0.50 (a loss)** |\n",
+		"POP | 0.10 ms / 1.0 ms | 0.20 ms / 2.0 ms | 2.0 / 2.0 |\n",
+		"under 20 ms | 1,000/s | 500/s | 2.0 |", "RssAnon was at most 31 MiB. It started in 20 ms.")
+	testutil.Contains(t, "the Chinese README", readText(t, chineseReadmeFile), "| 2.0 / **0.50 (不如 Apache)** |", "31 MiB")
+	testutil.Contains(t, "the results", readText(t, resultsFile), "| 40 µs (30 µs to 90 µs) |", "previous release, SYNC_FLUSH",
+		"| SYNC_FLUSH, ext4, pull | 0.20 / 0.10 / 0.10 | 2.0 / 1.0 / 1.0 | 6.0 / 3.0 / 3.0 | 14 / 7.0 / 7.0 |")
 
-	ratios := readText(t, readmeChartFile)
-	testutil.Must(t, xml.Unmarshal([]byte(ratios), &struct{}{}))
-	testutil.Equal(t, "the red bars", strings.Count(ratios, `class="loss"`), 1)
-	testutil.Equal(t, "the blue bars", strings.Count(ratios, `class="gain"`), 13)
 	latencies := readText(t, latencyChartFile)
 	testutil.Must(t, xml.Unmarshal([]byte(latencies), &struct{}{}))
 	testutil.Contains(t, "the chart of latencies", latencies, ">ASYNC_FLUSH<", ">SYNC_FLUSH<", ">14<", ">7.0<", ">1.5<",
@@ -68,7 +70,7 @@ func TestChartOfLatenciesSaysWhyItCannotBeTrusted(t *testing.T) {
 		"(Apache was not warm)":       {jit: 0.2},
 	} {
 		rep := completeReport()
-		rep.add(syncTailRow, apacheName, []sample{apache})
+		rep.add(syncTailRow, apacheSyncName, []sample{apache})
 		testutil.Contains(t, "the chart", string(rep.latencyChart()), ">"+want+"<")
 		testutil.Equal(t, "the panels with a doubt", strings.Count(string(rep.latencyChart()), ">("), 1)
 		testutil.Equal(t, "the command fails with "+want, rep.failure() != nil, apache.hasFailed())
@@ -101,12 +103,12 @@ func TestOnlyADisturbedControlRepeatsARow(t *testing.T) {
 
 func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 	withApache := func(m sample) func(*readmeReport) {
-		return func(rep *readmeReport) { rep.add(syncRow, apacheName, []sample{m}) }
+		return func(rep *readmeReport) { rep.add(pipelinedRow, apacheSyncName, []sample{m}) }
 	}
 	withError := func(err error) func(*readmeReport) {
 		return func(rep *readmeReport) {
-			rep.addError(syncRow, apacheName, err)
-			rep.addError(syncRow, peregrineName, err)
+			rep.addError(pipelinedRow, apacheSyncName, err)
+			rep.addError(pipelinedRow, peregrineSyncName, err)
 		}
 	}
 	for name, c := range map[string]struct {
@@ -114,40 +116,40 @@ func TestReadmeShowsWhatWentWrongInARow(t *testing.T) {
 		cells     string
 		hasFailed bool
 	}{
-		"lost message":     {withApache(runWith(0, benchreport.GroupResult{Lost: 1})), "**failed** | 1,000/s | –", true},
-		"loss and repeat":  {withApache(runWith(0, benchreport.GroupResult{Lost: 1, Duplicates: 1})), "**failed** | 1,000/s | –", true},
-		"corrupt message":  {withApache(runWith(0, benchreport.GroupResult{Corrupt: 1})), "**failed** | 1,000/s | –", true},
-		"error":            {withApache(runWith(wire.ResponseSystemError, benchreport.GroupResult{})), "**failed** | 1,000/s | –", true},
-		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, benchreport.GroupResult{})), "500/s | 1,000/s | 2.0", false},
-		"repeated message": {withApache(runWith(0, benchreport.GroupResult{Duplicates: 20})), "500/s | 1,000/s | 2.0", false},
-		"cold JVM":         {withApache(sample{rate: 500, jit: 0.2}), "500/s (not warm) | 1,000/s | 2.0", false},
-		"broker's error":   {withError(sideError{peregrineName, errors.New("exited")}), "– | **failed** | –", true},
+		"lost message":     {withApache(runWith(0, benchreport.GroupResult{Lost: 1})), "1,000/s | **failed** | –", true},
+		"loss and repeat":  {withApache(runWith(0, benchreport.GroupResult{Lost: 1, Duplicates: 1})), "1,000/s | **failed** | –", true},
+		"corrupt message":  {withApache(runWith(0, benchreport.GroupResult{Corrupt: 1})), "1,000/s | **failed** | –", true},
+		"error":            {withApache(runWith(wire.ResponseSystemError, benchreport.GroupResult{})), "1,000/s | **failed** | –", true},
+		"flow control":     {withApache(runWith(wire.ResponseSystemBusy, benchreport.GroupResult{})), "1,000/s | 500/s | 2.0", false},
+		"repeated message": {withApache(runWith(0, benchreport.GroupResult{Duplicates: 20})), "1,000/s | 500/s | 2.0", false},
+		"cold JVM":         {withApache(sample{rate: 500, jit: 0.2}), "1,000/s | 500/s (not warm) | 2.0", false},
+		"broker's error":   {withError(sideError{peregrineSyncName, errors.New("exited")}), "**failed** | – | –", true},
 		"other error":      {withError(errors.New("no JDK")), "**failed** | **failed** | –", true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			rep := completeReport()
 			c.change(rep)
-			testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | "+c.cells+" |")
+			testutil.Contains(t, "the table", rep.tables(inEnglish), "| pipelined sends of 128 B | "+c.cells+" |")
 			testutil.Equal(t, "the command fails", rep.failure() != nil, c.hasFailed)
-			testutil.Equal(t, "the chart shows a failure", strings.Contains(string(rep.ratioChart()), "FAILED"), c.hasFailed)
 		})
 	}
 }
 
 func TestLossAfterARoundWithARepeatedMessageFailsTheRow(t *testing.T) {
 	rep := completeReport()
-	rep.add(syncRow, apacheName, []sample{runWith(0, benchreport.GroupResult{Duplicates: 1}), runWith(0, benchreport.GroupResult{Lost: 7})})
-	testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | **failed** |")
+	rep.add(pipelinedRow, apacheSyncName, []sample{runWith(0, benchreport.GroupResult{Duplicates: 1}),
+		runWith(0, benchreport.GroupResult{Lost: 7})})
+	testutil.Contains(t, "the table", rep.tables(inEnglish), "| pipelined sends of 128 B | 1,000/s | **failed** |")
 	testutil.Contains(t, "the results page", rep.details(), "7 not received")
 }
 
 func TestRowOfABrokerThatDoesNotStartIsShownAsFailed(t *testing.T) {
 	dir := t.TempDir()
-	missing := &side{name: peregrineName, binary: filepath.Join(dir, "missing")}
+	missing := &side{name: peregrineSyncName, binary: filepath.Join(dir, "missing")}
 	c := &comparison{options: options{dir: dir}, sides: []*side{missing}}
 	rep := newReadmeReport()
-	c.measureReadmeRow(t.Context(), syncRow, rep)
-	testutil.Contains(t, "the table", rep.table(inEnglish), "| … with SYNC_FLUSH | – | **failed** | – |")
+	c.measureReadmeRow(t.Context(), pipelinedRow, rep)
+	testutil.Contains(t, "the table", rep.tables(inEnglish), "| pipelined sends of 128 B | **failed** | – | – |")
 }
 
 func TestHighestRateMustLastForAWholeRound(t *testing.T) {
@@ -195,4 +197,27 @@ func runWith(code wire.ResponseCode, group benchreport.GroupResult) sample {
 	m := sample{rate: 500}
 	m.addReport(rep)
 	return m
+}
+
+func TestEachRowHasItsBrokersInTheRightModes(t *testing.T) {
+	sides := readmeSides(&options{apache: true, binary: "new", earlier: "old"})
+	const async, sync = "Apache-async:ASYNC earlier-async:ASYNC peregrine-async:ASYNC", "Apache-sync:SYNC earlier-sync:SYNC"
+	for r, want := range map[*row][]string{
+		pipelinedRow:       {async + " " + sync + " peregrine-sync:SYNC"},
+		pullApplicationRow: {async + " " + sync + " 4-loops-sync:SYNC peregrine-sync:SYNC"},
+		threeNodesRow:      {async, sync + " peregrine-sync:SYNC"},
+		asyncTailRow:       {async},
+		syncTailRow:        {sync + " peregrine-sync:SYNC"},
+		startRow:           {"peregrine-sync:SYNC"},
+	} {
+		var got []string
+		for _, together := range sidesOfRow(r, sides) {
+			var names []string
+			for _, s := range together {
+				names = append(names, s.name+":"+strings.TrimSuffix(s.allSettings()["flushDiskType"], "_FLUSH"))
+			}
+			got = append(got, strings.Join(names, " "))
+		}
+		testutil.Equal(t, "the sides of "+r.name, got, want)
+	}
 }

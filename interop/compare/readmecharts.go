@@ -8,45 +8,6 @@ import (
 	"strings"
 )
 
-// Layout of the chart of ratios, in pixels.
-const (
-	ratiosTop   = 76
-	ratiosPitch = 24  // of the lines of the table
-	barPitch    = 14  // of the bars of one line
-	ratioOneX   = 450 // where a bar has the ratio 1
-	ratioPerTen = 280 // the length of a bar for the ratio 10
-)
-
-// ratioChart draws a bar for each ratio of the README's table.
-func (rep *readmeReport) ratioChart() []byte {
-	results := rep.results(readmeLines)
-	heightOf := func(res readmeResult) int { return ratiosPitch + (len(res.fields)-1)*barPitch }
-	bottom := ratiosTop
-	for _, res := range results {
-		bottom += heightOf(res)
-	}
-	c := newChart("How many times better than Apache RocketMQ "+apacheVersion,
-		"The scale is logarithmic. A red bar to the left is a loss. Of two bars, the upper is the p50 and the lower the p99.",
-		bottom+chartMargin+4)
-	for _, ratio := range []float64{1, 2, 5, 10, 20} {
-		x := ratioOneX + int(math.Log10(ratio)*ratioPerTen)
-		fmt.Fprintf(c, "<path class=\"card\" d=\"M%d %dV%d\"/>\n", x, ratiosTop-6, bottom-6)
-		c.text("note", "middle", x, bottom+10, fmt.Sprint(ratio, "×"))
-	}
-	top := ratiosTop
-	for _, res := range results {
-		for i, field := range res.fields {
-			c.ratioBar(ratioOneX, top+i*barPitch, res.ratio(field), ratioPerTen, chartWidth-chartMargin-ratioOneX)
-		}
-		c.text("label", "start", chartMargin, top+barHeight-1, rep.title(res.readmeLine, inEnglish)) // over the bar of a large loss
-		if res.hasFailed() {
-			c.text("ratio", "start", ratioOneX+5, top+barHeight-1, "FAILED")
-		}
-		top += heightOf(res)
-	}
-	return c.finish()
-}
-
 // Layout of the chart of latencies, in pixels. It has a panel for each of picturedRows.
 const (
 	panelTop     = 146
@@ -82,7 +43,7 @@ func (rep *readmeReport) latencyChart() []byte {
 		c.rect(series.class, x, 67, barHeight, barHeight)
 		c.text("label", "start", x+barHeight+6, 77, series.name)
 	}
-	for i, res := range rep.tailResults() {
+	for i, res := range rep.tailResults(apacheName, peregrineName) {
 		c.latencyPanel(panelLeft+i*panelPitch, res)
 	}
 	return c.finish()

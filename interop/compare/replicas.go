@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,6 +13,7 @@ import (
 
 	"peregrine/interop"
 	"peregrine/wire"
+	"peregrine/wire/client"
 )
 
 const replicaCount = 3
@@ -32,8 +34,11 @@ func (r *replica) Start() error                     { return errors.ErrUnsupport
 // replicaSettings make a send wait for all three replicas, which is peregrine's default.
 func (s *side) replicaSettings(nameServers string) map[string]string {
 	settings := map[string]string{"brokerName": brokerName, "enableControllerMode": "true", "allAckInSyncStateSet": "true",
-		"brokerIP2": interop.Loopback, "namesrvAddr": nameServers, "flushDiskType": s.setup.flushMode()}
-	maps.Copy(settings, s.settings)
+		"brokerIP2": interop.Loopback, "namesrvAddr": nameServers}
+	maps.Copy(settings, s.allSettings())
+	if s.setup.isSecured() {
+		maps.Copy(settings, s.securedNodeSettings())
+	}
 	return settings
 }
 
@@ -68,7 +73,7 @@ func (s *side) startReplicas(ctx context.Context, o *options) error {
 			if err := checkRunning(r.process); err != nil {
 				return false, err
 			}
-			if hasAllSlaves(r.addr) {
+			if s.hasAllSlaves(ctx, r.addr) {
 				s.Broker = r
 				s.pid = r.process.Pid()
 				s.http = r.http
@@ -87,8 +92,17 @@ func (s *side) startReplicasOnVolume(ctx context.Context, o *options) error {
 }
 
 // hasAllSlaves reports whether a broker is the master, and both its slaves are in sync.
-func hasAllSlaves(addr string) bool {
-	response, err := interop.Call(addr, int(wire.RequestGetBrokerHAStatus), nil, nil)
+func (s *side) hasAllSlaves(ctx context.Context, addr string) bool {
+	var security client.Security
+	if s.setup.isSecured() {
+		security = securityOf(adminUser)
+	}
+	conn, err := security.Dial(ctx, addr, wire.EncodingJSON)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	response, err := conn.Do(client.Request{Code: wire.RequestGetBrokerHAStatus}, drainMax)
 	var info wire.HARuntimeInfo
 	if err != nil || wire.DecodeBody(response.Body, &info) != nil {
 		return false
@@ -125,6 +139,9 @@ func (s *side) prepareApacheReplicas(o *options) (startReplica, error) {
 func (s *side) preparePeregrineReplicas(*options) (startReplica, error) {
 	binary, err := filepath.Abs(s.binary)
 	if err != nil {
+		return nil, err
+	}
+	if err := os.WriteFile(s.clusterSecretFile(), []byte(rand.Text()+rand.Text()), 0o600); err != nil {
 		return nil, err
 	}
 	var nodes []*interop.Peregrine

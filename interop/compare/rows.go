@@ -24,6 +24,7 @@ const (
 	withGRPC   // Apache runs inside its proxy
 	manyLoops  // the broker sizes its threads for 16 cores, which gives peregrine 8 event loops
 	replicated // three replicas in controller mode
+	lockedDown // both replicated and secured
 
 	// These have the full store on a volume, and a cgroup that limits the page cache.
 	volumeAsync // Apache runs inside its proxy
@@ -31,7 +32,9 @@ const (
 	volumeTakeover // Apache has run last on the store
 )
 
-func (s setup) isOnVolume() bool { return s >= volumeAsync }
+func (s setup) isOnVolume() bool   { return s >= volumeAsync }
+func (s setup) isReplicated() bool { return s == replicated || s == lockedDown }
+func (s setup) isSecured() bool    { return s == secured || s == lockedDown }
 
 // row is a workload. Unless it says otherwise, 4 connections with 32 requests in flight each send
 // 128 B bodies with binary headers to 8 queues.
@@ -128,7 +131,7 @@ var manyQueueRows = []*row{
 func (r *row) options(addr string, duration time.Duration) generator.Options {
 	o, _ := bench.OptionsOf(r.mode)
 	o.Addr, o.Encoding, o.Warmup, o.Duration, o.Drain = addr, wire.EncodingBinary, 0, duration, drainMax
-	if r.setup == secured {
+	if r.setup.isSecured() {
 		o.Security, o.ProfileUser = securityOf(loadUser), adminUser
 	}
 	if r.setup == withGRPC {

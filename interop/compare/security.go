@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
+	"path/filepath"
 
 	"peregrine/wire"
 	"peregrine/wire/client"
@@ -27,6 +28,18 @@ func securedSettings() map[string]string {
 		"initAuthenticationUser":         fmt.Sprintf(`{"username":%q,"password":%q}`, adminUser.AccessKey, adminUser.SecretKey),
 	}
 }
+
+// securedNodeSettings let the nodes of a cluster with access control reach each other. peregrine's
+// nodes then encrypt their replication too, which Apache cannot do.
+func (s *side) securedNodeSettings() map[string]string {
+	if s.isApache() {
+		credentials := fmt.Sprintf(`{"accessKey":%q,"secretKey":%q}`, adminUser.AccessKey, adminUser.SecretKey)
+		return map[string]string{"innerClientAuthenticationCredentials": credentials}
+	}
+	return map[string]string{"peregrine.clusterSecretFile": s.clusterSecretFile(), "tls.server.mode": "enforcing"}
+}
+
+func (s *side) clusterSecretFile() string { return filepath.Join(s.dir, "cluster-secret") }
 
 func securityOf(user wire.Credentials) client.Security {
 	return client.Security{Credentials: user, TLS: func() *tls.Config { return &tls.Config{InsecureSkipVerify: true} }}

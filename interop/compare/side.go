@@ -67,7 +67,7 @@ func (s *side) start(ctx context.Context, o *options, setup setup) error {
 	if err := s.createDir(o, setup); err != nil {
 		return err
 	}
-	if setup == replicated {
+	if setup.isReplicated() {
 		return s.startReplicas(ctx, o)
 	}
 	if setup.isOnVolume() {
@@ -97,7 +97,7 @@ func (setup setup) settings() map[string]string {
 	switch {
 	case setup.isOnVolume():
 		settings = volumeSettings()
-	case setup == secured:
+	case setup.isSecured():
 		settings = securedSettings()
 	case setup == paired:
 		settings = map[string]string{"brokerRole": "SYNC_MASTER", "inSyncReplicas": "2", "totalReplicas": "2", "brokerName": "broker-a",
