@@ -20,7 +20,7 @@
 // Lock order: Service.deletions; the follower of the light queues; the state log; Service.mu, which
 // no event loop takes and which is not held during I/O; the tables; leaves.
 //
-// Its tests are broker/tests/services/lite*_test.go and broker/lite_test.go.
+// Tests with a whole broker are in broker/tests/services/lite*_test.go and broker/lite_test.go.
 package lite
 
 import (

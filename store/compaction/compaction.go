@@ -19,7 +19,7 @@
 //     truncated or Apache RocketMQ deleted the topic. A replica then marks the copy incomplete,
 //     and fetches what is missing from its master.
 //
-// Its tests are in broker/compaction_test.go and in internal/simulation.
+// Tests with a whole broker are in broker/compaction_test.go and in internal/simulation.
 package compaction
 
 import (

@@ -14,7 +14,7 @@
 //
 // Lock order: Service.follow, which is held during I/O; Service.mu; leaves.
 //
-// Its tests are in broker/light_test.go and in internal/simulation.
+// Tests with a whole broker are in broker/light_test.go and in internal/simulation.
 package light
 
 import (
