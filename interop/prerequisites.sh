@@ -30,7 +30,9 @@ need_java() {
 }
 
 need_python() {
-	python3 -c 'import ensurepip, venv' 2>/dev/null || lacks "the program python3 with the module venv" python3-venv
+	python=python$(cat "$(dirname "$0")/../.python-version")
+	"$python" -c 'import ensurepip, venv' 2>/dev/null ||
+		lacks "the program $python with the module venv; if your system has no such package, install it with pyenv or uv"
 }
 
 # need_from_conda PROGRAM PACKAGE is for a program that Debian lacks. See CondaProgram in conda.go.

@@ -240,7 +240,8 @@ func (c *Toolchain) PythonProgram() (string, error) {
 // importing module.
 func (c *Toolchain) InstallPython(source, module string) (string, error) {
 	return c.install(source, func() (string, error) {
-		if err := FindPrograms("python3"); err != nil {
+		interpreter, err := c.pythonInterpreter()
+		if err != nil {
 			return "", err
 		}
 		dir := filepath.Join(c.Root, source)
@@ -251,12 +252,13 @@ func (c *Toolchain) InstallPython(source, module string) (string, error) {
 		}
 		// The environment depends on the system's Python and C++ libraries, which may have changed.
 		loads := func() error { return RunProgram(dir, python, "-c", "import "+module) }
-		sum := sha256.Sum256(lock)
+		// The stamp includes the interpreter, so that a new Python version gets a new environment.
+		sum := sha256.Sum256(append(lock, interpreter...))
 		stamp, stampFile := hex.EncodeToString(sum[:]), filepath.Join(dir, "venv", ".peregrine-lock")
 		if old, err := os.ReadFile(stampFile); err == nil && string(old) == stamp && loads() == nil {
 			return script, nil
 		}
-		err = RunProgram(dir, "python3", "-m", "venv", "--clear", "venv")
+		err = RunProgram(dir, interpreter, "-m", "venv", "--clear", "venv")
 		if err == nil {
 			err = RunProgram(dir, python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "-r", lockFile)
 		}
@@ -268,6 +270,17 @@ func (c *Toolchain) InstallPython(source, module string) (string, error) {
 		}
 		return script, os.WriteFile(stampFile, []byte(stamp), 0o644)
 	})
+}
+
+// pythonInterpreter returns the name of the program for the version in .python-version, such as
+// python3.15. The program python3 is often the system's older Python.
+func (c *Toolchain) pythonInterpreter() (string, error) {
+	version, err := os.ReadFile(filepath.Join(c.Root, "..", ".python-version"))
+	if err != nil {
+		return "", err
+	}
+	program := "python" + strings.TrimSpace(string(version))
+	return program, FindPrograms(program)
 }
 
 // VenvPython returns the interpreter of the virtual environment that InstallPython has made in dir.
