@@ -11,6 +11,7 @@ import (
 )
 
 func TestArchiveDoesNotDependOnItsBuilder(t *testing.T) {
+	t.Parallel()
 	name := filepath.Join(t.TempDir(), "release.tar.gz")
 	pack := exec.Command("sh", "-c", `umask 077 && sh ../../deploy/archive.sh /bin/sh ../uplot/LICENSE "$0"`, name)
 	if out, err := pack.CombinedOutput(); err != nil {

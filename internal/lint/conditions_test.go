@@ -26,6 +26,7 @@ func mixedOperators(f goFile) (places []string) {
 }
 
 func TestConditionsDoNotMixOperators(t *testing.T) {
+	t.Parallel()
 	for _, f := range productFiles(t) {
 		for _, place := range mixedOperators(f) {
 			t.Errorf("%s: && inside ||: name that part, or put it in parentheses", place)

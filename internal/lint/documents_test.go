@@ -29,10 +29,14 @@ func exists(name string) bool {
 
 // Every document that is mentioned exists, and so does every Go file that a document mentions.
 func TestReferencedFilesExist(t *testing.T) {
+	t.Parallel()
 	anyDocument := regexp.MustCompile(`[\w./-]*\w\.md\b`)
 	ownPage := regexp.MustCompile(`\bdocs/[\w/-]+\.md\b`)
 	goFile := regexp.MustCompile(`[\w/]+/\w+\.go\b`)
 	for _, l := range sources(t, ".go", ".md", ".sh", ".yml", ".yaml", ".js", ".java", ".conf", ".cfg", ".service", "") {
+		if !containsAny(l.text, ".md", ".go") {
+			continue
+		}
 		names := ownPage.FindAllString(l.text, -1) // error messages name pages too
 		if path.Ext(l.file) == ".md" {
 			names = append(anyDocument.FindAllString(l.text, -1), goFile.FindAllString(l.text, -1)...)
@@ -64,6 +68,7 @@ func anchors(text string) (names []string) {
 }
 
 func TestNoLinkIsDead(t *testing.T) {
+	t.Parallel()
 	texts := documents(t)
 	for file, text := range texts {
 		for _, m := range link.FindAllStringSubmatch(fenced.ReplaceAllString(text, ""), -1) {
@@ -81,6 +86,7 @@ func TestNoLinkIsDead(t *testing.T) {
 }
 
 func TestEveryPageIsInTheIndex(t *testing.T) {
+	t.Parallel()
 	texts := documents(t)
 	for file := range texts {
 		name, isPage := strings.CutPrefix(file, "docs/")
@@ -92,6 +98,7 @@ func TestEveryPageIsInTheIndex(t *testing.T) {
 
 // CONTRIBUTING.md describes the form of a task page.
 func TestTaskPagesHaveStepsAndAreTested(t *testing.T) {
+	t.Parallel()
 	var tests strings.Builder
 	for _, l := range sources(t, ".go") {
 		if strings.HasPrefix(l.file, "interop/") {
@@ -116,6 +123,7 @@ func TestTaskPagesHaveStepsAndAreTested(t *testing.T) {
 
 // A sentence that is in two pages will be corrected in only one of them.
 func TestNoSentenceIsInTwoPages(t *testing.T) {
+	t.Parallel()
 	const wordsMin = 14 // shorter ones, such as what a task needs, may well be the same
 	end := regexp.MustCompile(`[.:]\s|\n\n|\|`)
 	seenIn := map[string]string{}
@@ -133,6 +141,7 @@ func TestNoSentenceIsInTwoPages(t *testing.T) {
 }
 
 func TestTableRowsAreWhole(t *testing.T) {
+	t.Parallel()
 	for _, l := range sources(t, ".md") {
 		row := strings.TrimSpace(l.text)
 		if strings.HasPrefix(row, "|") && !strings.HasSuffix(row, "|") {

@@ -205,6 +205,7 @@ func goList(t *testing.T, args ...string) []string {
 }
 
 func TestImportRules(t *testing.T) {
+	t.Parallel()
 	for _, line := range goList(t, "-f", `{{.ImportPath}} {{join .Imports " "}}`, "./...") {
 		fields := strings.Fields(line)
 		from := path.Clean("." + strings.TrimPrefix(fields[0], "peregrine"))
@@ -224,6 +225,7 @@ func TestImportRules(t *testing.T) {
 
 // The package comment of broker/tests/services explains what a test elsewhere would cost.
 func TestOnlyThreePackagesStartWholeBrokers(t *testing.T) {
+	t.Parallel()
 	for _, l := range sources(t, ".go") {
 		importsHarness := strings.HasSuffix(l.text, `"peregrine/broker/internal/harness"`)
 		if importsHarness && !listed("broker broker/tests/protocols broker/tests/services", path.Dir(l.file)) {
@@ -263,6 +265,7 @@ func TestImportRulesRejectViolations(t *testing.T) {
 // provider of credentials, which must stay unused so that the linker drops it. So does the crash
 // reporter of Pebble's error package. A test in interop/clients looks at the binary itself.
 func TestBinaryStartsNoProcess(t *testing.T) {
+	t.Parallel()
 	const unused = "github.com/minio/minio-go/v7/pkg/credentials go/build internal/goroot golang.org/x/sys/execabs"
 	for _, line := range goList(t, "-deps", "-f", `{{.ImportPath}} {{join .Imports " "}}`, ".") {
 		pkg, imports, _ := strings.Cut(line, " ")
@@ -279,6 +282,7 @@ func TestBinaryStartsNoProcess(t *testing.T) {
 
 // A program that embeds the broker should not link the command line.
 func TestEmbeddedLinksNoCommandLine(t *testing.T) {
+	t.Parallel()
 	const commandLine = "github.com/spf13/* peregrine/bench peregrine/cli peregrine/cli/*"
 	for _, pkg := range goList(t, "-deps", "./embedded") {
 		if listed(commandLine, pkg) {
@@ -288,6 +292,7 @@ func TestEmbeddedLinksNoCommandLine(t *testing.T) {
 }
 
 func TestEveryPackageIsDocumented(t *testing.T) {
+	t.Parallel()
 	for _, line := range goList(t, "-f", "{{.ImportPath}} {{.Doc}}", "./...") {
 		if len(strings.Fields(line)) == 1 {
 			t.Errorf("%s has no package comment", line)

@@ -51,6 +51,7 @@ func checkScript(t *testing.T, file string) string {
 }
 
 func TestNewScriptsAreChecked(t *testing.T) {
+	t.Parallel()
 	files, err := exec.Command("git", "-C", root, "ls-files", "-z").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -67,6 +68,7 @@ func TestNewScriptsAreChecked(t *testing.T) {
 }
 
 func TestTheCheckOfScriptsFindsFaults(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ name, content, want string }{
 		{"clean.sh", "#!/bin/sh\nrm \"$1\"\n", ""},
 		{"unquoted", "#!/usr/bin/env bash\nrm $1\n", "SC2086"},

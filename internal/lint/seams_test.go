@@ -37,8 +37,12 @@ var directCallers = map[string]string{
 // The broker takes its clock and its random choices from the store, and its sockets from a
 // sysio.Network.
 func TestBrokerUsesItsSeams(t *testing.T) {
+	t.Parallel()
 	used := map[string]bool{}
 	for _, l := range sources(t, ".go") {
+		if !containsAny(l.text, "time.", "rand.", "net.") {
+			continue
+		}
 		pkg := path.Dir(l.file)
 		tree, _ := locate(pkg)
 		if !listed("broker dispatch flush netio store", tree) || listed(testOnly, pkg) || strings.HasSuffix(l.file, "_test.go") {

@@ -118,6 +118,7 @@ func isSwap(s *ast.AssignStmt) bool {
 }
 
 func TestOneStepPerLine(t *testing.T) {
+	t.Parallel()
 	for _, f := range productFiles(t) {
 		for _, complaint := range packedSteps(f) {
 			t.Error(complaint)
@@ -174,6 +175,7 @@ func branches(decl *ast.FuncDecl) (count int) {
 }
 
 func TestFunctionsFitAScreen(t *testing.T) {
+	t.Parallel()
 	long := map[string]bool{}
 	for _, f := range productFiles(t) {
 		for _, decl := range f.Decls {

@@ -63,6 +63,7 @@ func factsOf(file, text string) pageFacts {
 }
 
 func TestTranslationsHaveTheSameCommandsAndFigures(t *testing.T) {
+	t.Parallel()
 	texts := documents(t)
 	for file := range texts {
 		if path.Dir(file) == "docs/zh" && translations[file] == "" {
