@@ -52,7 +52,8 @@ RACE_SKIP = Model|Corrupt|Apache|Allocat|Take.*Over|DLedger|Compressed
 
 .PHONY: help build quick-build run cluster release cross test test-thorough ci test-full full-packages full-interop $(SUITE_TARGETS) test-migration \
   test-outages browser integration race race-quick simulation-binary simulate simulate-fixed simulate-repeats \
-  mutations crash soak failover fuzz lint vuln fmt generate interop-matrix bench save-release pgo clean
+  mutations crash soak failover fuzz lint lint-format lint-rules lint-variants lint-workspace vuln fmt generate interop-matrix bench \
+  save-release pgo clean
 
 build:
 	$(GO) build $(DEFAULT_GCFLAGS) -pgo=auto -o bin/peregrine .
@@ -276,11 +277,45 @@ fuzz:
 	  done; \
 	done
 
+# The go.mod of each module that has Go files. A module without them only pins the version of a tool.
+GO_MODULES = $(foreach file,$(shell git ls-files '*go.mod'),$(if $(shell git ls-files '$(dir $(file))*.go' | head -1),$(file)))
+
+# With warm caches each step mostly keeps one core busy, so two steps run at once.
 lint:
+	@$(MAKE) --no-print-directory -j2 lint-rules lint-variants $(addprefix lint-module/,$(GO_MODULES)) lint-format
+
+lint-format:
 	@out=$$(gofmt -l $$(git ls-files '*.go')); if [ -n "$$out" ]; then echo "run make fmt:"; echo "$$out"; exit 1; fi
-	$(GO) vet -tags $(ALL_TAGS) ./...
-	$(GO) run $(STATICCHECK) -tags $(ALL_TAGS) ./...
-	$(GO) test -count=1 ./internal/lint
+
+lint-rules:
+	$(GO) test -vet=off -count=1 ./internal/lint
+
+lint-module/%:
+	$(GO) -C $(*D) vet -tags $(ALL_TAGS) ./...
+	$(GO) -C $(*D) run $(STATICCHECK) -tags $(ALL_TAGS) ./...
+
+# The example imports the whole broker. As a dependency, the broker would be compiled and analyzed a second time after each change,
+# which takes minutes. In a workspace, the example shares those results with the main module.
+lint-module/examples/go/go.mod: export GOWORK = $(CURDIR)/bin/lint.work
+lint-module/examples/go/go.mod: lint-workspace
+lint-workspace:
+	@mkdir -p bin && rm -f bin/lint.work && $(GO) work init $(CURDIR) $(CURDIR)/examples/go
+
+# Some files replace others: the fallbacks for other systems and processors, and the files of the simulation. They need a second run,
+# which reads only their packages. Only in that run is much of the Linux code left out, so it cannot tell what is unused (U1000).
+VARIANT_PLATFORM := GOOS=darwin GOARCH=arm64
+VARIANT_TAGS := invariants,simulation
+# The packages under broker are left out, because compiling all that they import for a second platform takes minutes.
+VARIANT_FILES = $(shell git grep -lE '^//go:build (.* )?(portable|invariants|simulation)' -- '*.go' ':!broker' ':!internal/simulation')
+VARIANT_PACKAGES = $(sort $(dir $(addprefix ./,$(VARIANT_FILES))))
+# With those tags, the simulation would have the whole broker compiled again. Go ignores the tags of files that it is given by name.
+# One file is left out, because it compiles only with the changed Go runtime.
+SIMULATION_FILES = $(filter-out %/runtime_test.go,$(wildcard internal/simulation/*.go))
+lint-variants:
+	$(VARIANT_PLATFORM) $(GO) vet -tags $(VARIANT_TAGS) $(VARIANT_PACKAGES)
+	$(GO) run -exec 'env $(VARIANT_PLATFORM)' $(STATICCHECK) -checks inherit,-U1000 -tags $(VARIANT_TAGS) $(VARIANT_PACKAGES)
+	@$(GO) vet $(SIMULATION_FILES)
+	@$(GO) run $(STATICCHECK) $(SIMULATION_FILES)
 
 # Fails if the binary can reach a known vulnerability, and also if that could not be checked.
 VULNDB = https://vuln.go.dev
