@@ -45,7 +45,7 @@ type Neighbour struct {
 
 // Neighbours lists the neighbours in the order in which they run. It must not be modified.
 var Neighbours = []*Neighbour{
-	{Name: "none", Title: "no neighbour"},
+	{Name: noNeighbour, Title: "no neighbour"},
 	{Name: "memory", Title: "a backlog read from memory", stream: reads(generator.ConsumeRepeatedly, 100_000)},
 	{Name: coldNeighbour, Title: "a backlog read from disk", stream: reads(generator.ConsumeOnce, 1_000_000)},
 	{Name: "large", Title: "30 messages/s of 3 MB", stream: sends(1, 1, 3_000_000, 30)},
@@ -54,8 +54,10 @@ var Neighbours = []*Neighbour{
 	{Name: "connections", Title: "200 connections × 256 sends of 128 B", stream: sends(200, 256, 128, 0)},
 }
 
-// coldNeighbour finds the log evicted from the page cache.
-const coldNeighbour = "disk"
+const (
+	noNeighbour   = "none"
+	coldNeighbour = "disk" // it finds the log evicted from the page cache
+)
 
 func reads(kind generator.ConsumeKind, backlog int) func(*generator.Options) {
 	return func(o *generator.Options) {
@@ -138,6 +140,10 @@ func (h *neighbourhood) bindFlags(fs *pflag.FlagSet) func() (generator.Options, 
 		max-inflight batch keys key properties check-dispatch pull-connections pull-batch backlog delayed delay-level drain threads
 		probe-dir hdr encoding`))
 	fs.Lookup("rate").Usage = fmt.Sprintf("messages per second of the application; with gRPC the default is %d", applicationGRPCRate)
+	fs.Lookup("protocol").Usage += "; for the application and its neighbours"
+	fs.Lookup("duration").Usage = "how long to measure latency beside each competing load (neighbour)"
+	fs.Lookup("warmup").Usage = "how long a competing load runs before latency is measured"
+	fs.Lookup("profile").Usage = "save the broker's profiles beside each neighbour, and a report, in this directory"
 	fs.Lookup("topic").Usage = "prefix of the topics; must begin with " + generator.DefaultTopic
 	fs.Lookup("topics").Usage = "number of topics of each neighbour"
 	fs.Lookup("groups").Usage = "consumer groups of each neighbour that reads a backlog"
@@ -198,6 +204,15 @@ func namedStream(o generator.Options, name string) generator.Options {
 	return o
 }
 
+// applications returns the streams of the small application and of its control.
+func (h *neighbourhood) applications(o generator.Options) []generator.Options {
+	small, control := applicationStream(o, "small"), applicationStream(o, "control")
+	small.PID = o.PID
+	control.Addr = h.control
+	control.GRPCAddr = h.controlGRPC
+	return []generator.Options{small, control}
+}
+
 func applicationStream(o generator.Options, name string) generator.Options {
 	o = namedStream(o, name)
 	o.Topics = 1
@@ -239,10 +254,7 @@ func (h *neighbourhood) measureAll(ctx context.Context, o generator.Options, sel
 	error) {
 	rep := &NeighboursReport{Addr: cmp.Or(o.GRPCAddr, o.Addr), Control: cmp.Or(h.controlGRPC, h.control, "a local relay, read by pulls"),
 		Protocol: o.Protocol, Rate: o.Rate}
-	applications := []generator.Options{applicationStream(o, "small"), applicationStream(o, "control")}
-	applications[0].PID = o.PID
-	applications[1].Addr = h.control
-	applications[1].GRPCAddr = h.controlGRPC
+	applications := h.applications(o)
 	defer generator.CleanUpStreams(applications, notes)()
 	workloads := map[*Neighbour][]generator.Options{}
 	for _, n := range selected {

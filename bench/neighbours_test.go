@@ -7,6 +7,7 @@ import (
 
 	"peregrine/bench/report"
 	"peregrine/internal/exit"
+	"peregrine/internal/testutil"
 )
 
 func TestNeighbourRatiosAreTakenWithinEachRound(t *testing.T) {
@@ -42,6 +43,33 @@ func TestNeighboursRejectsWhatItCannotMeasure(t *testing.T) {
 		code := runBench(strings.Fields("neighbours --addr :1 "+flags), io.Discard, &stderr)
 		if code != exit.Usage || !strings.Contains(stderr.String(), strings.Fields(flags)[0]) {
 			t.Errorf("%s: exit code %d: %s", flags, code, &stderr)
+		}
+	}
+}
+
+func TestNeighbourWithoutLoadOrAFailingControlFailsTheRun(t *testing.T) {
+	served := ApplicationResult{Delivery: &report.Latency{Count: 1}}
+	failing := ApplicationResult{Delivery: served.Delivery, Errors: 2, Remark: "no response"}
+	var rep NeighboursReport
+	rep.add(&NeighbourRun{Name: noNeighbour, Application: served, Control: failing}, 0)
+	rep.add(&NeighbourRun{Name: "large", Application: served, Control: served}, 0)
+	testutil.Equal(t, "the number of failures", len(rep.Failures), 2)
+	testutil.Contains(t, "the failures", strings.Join(rep.Failures, "; "), "none: the control had 2 errors",
+		"large: the neighbour has put no load")
+}
+
+func TestStreamsOfNeighboursKeepTheirFlags(t *testing.T) {
+	h, o := neighbourhood{maxMiB: 16, control: "idle:1"}, neighboursMode.options()
+	applications := h.applications(o)
+	testutil.Equal(t, "the brokers", []string{applications[0].Addr, applications[1].Addr}, []string{o.Addr, "idle:1"})
+	for _, n := range Neighbours {
+		if n.stream == nil {
+			continue
+		}
+		s := h.streamOf(n, o)
+		messages := float64(s.Backlog+s.MessageLimit) + s.Rate*s.Duration.Seconds()
+		if bytes := messages * float64(s.Size); bytes == 0 || bytes > 16<<20 {
+			t.Errorf("%s adds %.0f bytes to the log, and --max-mib is 16", n.Name, bytes)
 		}
 	}
 }

@@ -53,12 +53,15 @@ func neighbourRunOf(name string, w *report.WorkloadReport) *NeighbourRun {
 	small := w.Streams[0].Report
 	r := &NeighbourRun{Name: name, Seconds: small.Seconds, Application: resultOf(small), Control: resultOf(w.Streams[1].Report),
 		Profile: w.Profile, application: small}
+	r.Neighbour.Began = small.Began
+	r.Neighbour.Until = small.FullUntil
 	if len(w.Streams) == 2 {
 		return r
 	}
 	load := w.Streams[2].Report
 	r.Seconds = load.FullUntil.Sub(load.Began).Seconds() - small.Conditions.Warmup
-	r.Neighbour = report.NeighbourLoad{Rate: load.ReceivedRate(), Sent: load.Sent, Mishandled: load.Mishandled}
+	r.Neighbour = report.NeighbourLoad{Began: load.Began, Until: load.FullUntil, Rate: load.ReceivedRate(), Sent: load.Sent,
+		Mishandled: load.Mishandled}
 	if load.Acked > 0 { // load.Rate would count the idle time after MessageLimit
 		r.Neighbour.Rate = float64(load.Acked) / load.LastResponse.Sub(load.Began).Seconds()
 	}
@@ -93,6 +96,9 @@ func (rep *NeighboursReport) add(r *NeighbourRun, planned time.Duration) {
 		failures.Add("%s: the neighbour had %s", r.Name, load.Mishandled)
 	} else if load.Errors > 0 && load.Rate == 0 {
 		failures.Add("%s: the neighbour had only errors, such as: %s", r.Name, load.Remark)
+	} else if load.Rate == 0 && r.Name != noNeighbour {
+		failures.Add("%s: the neighbour has put no load on the broker; its threads have the lowest priority, so use an idle machine",
+			r.Name)
 	} else if load.Errors > 0 {
 		warnings.Add("%s: the neighbour had %d errors, such as: %s", r.Name, load.Errors, load.Remark)
 	}

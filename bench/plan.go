@@ -81,13 +81,13 @@ type calculation struct {
 	AreCoresMinimum  bool    `json:"areCoresMinimum"`
 	NeedsMemoryBytes float64 `json:"needsMemoryBytes"`
 	NeedsDiskBytes   float64 `json:"needsDiskBytes"`
-	// NeedsOperations is the IOPS of the disk, or 0 if the device was not counted. Without --p99,
-	// and with ASYNC_FLUSH, it is the device's count.
+	// NeedsOperations is the IOPS of the disk, or 0 if the device was not counted.
 	NeedsOperations float64 `json:"needsOperations"`
 	// Resources has each resource of the broker's machine whose size is known, the fullest first.
 	Resources []resource `json:"resources"`
 
-	diskRule string // what happens after DiskDays, and at which usage
+	operationsRule string // where NeedsOperations comes from
+	diskRule       string // what happens after DiskDays, and at which usage
 }
 
 type resource struct {
@@ -154,7 +154,10 @@ many connections and creates a temporary topic with many queues. Avoid running i
 		if err != nil {
 			return err
 		}
-		_, c.Rate = peakOf(streams)
+		c.Rate = peakOf(streams).rate
+		if c.target < 0 {
+			return usageErrorf("--p99 %v: must not be negative", c.target)
+		}
 		if err := given.check(c.Rate); err != nil {
 			return usageErrorf("%v", err)
 		}
@@ -184,25 +187,15 @@ func plannedStreams(args []string, o generator.Options, fs *pflag.FlagSet) (name
 	if err != nil {
 		return "", nil, err
 	}
-	return w.Name, streams, nil
-}
-
-// peakOf returns the phase with the highest rate, and that rate.
-func peakOf(streams []generator.Options) (phase int, rate float64) {
-	for i := range max(len(streams[0].Shape), 1) {
-		sum := 0.0
-		for _, o := range streams {
-			load := 1.0
-			if o.Shape != nil {
-				load = (o.Shape[i].From + o.Shape[i].To) / 2
-			}
-			sum += o.Rate * load
-		}
-		if sum > rate {
-			phase, rate = i, sum
+	for _, s := range w.Streams {
+		if s.Rate == 0 {
+			return "", nil, usageErrorf("%s: the stream sends as fast as it can, and a plan needs a rate; set producerRate", w.File)
 		}
 	}
-	return phase, rate
+	if peakOf(streams).rate == 0 {
+		return "", nil, usageErrorf("%s: no phase has any load, so there is nothing to plan for", w.File)
+	}
+	return w.Name, streams, nil
 }
 
 func (k *calculation) check(rate float64) error {
@@ -212,7 +205,7 @@ func (k *calculation) check(rate float64) error {
 	case !(k.AverageRate >= 0 && k.AverageRate <= rate):
 		return fmt.Errorf("--plan-rate %g: expected an average of at most the peak, which is %g", k.AverageRate, rate)
 	case rate == 0:
-		return errors.New("--rate is required, or a workload file with rates: the messages per second at the peak")
+		return errors.New("--rate is required without a workload file: the messages per second at the peak")
 	case k.Lag < 0:
 		return fmt.Errorf("--lag %v: must not be negative", k.Lag)
 	}
@@ -233,17 +226,17 @@ func (c *capacity) measure(ctx context.Context, name string, streams []generator
 		}
 		c.measureMemory(ctx, *o, notes) // first, because the run leaves free memory that would be reused
 	}
-	before, err := generator.DescribeBroker(o)
-	if err != nil {
-		return err
-	}
+	// A backlog is sent before the load starts, and must not count as bytes of the load's messages.
+	var before generator.BrokerState
+	var beforeErr error
+	o.Started = func() { before, beforeErr = generator.DescribeBroker(o) }
 	stopSampling := generator.SampleBroker(o)
 	reports, err := c.run(ctx, name, streams, notes)
 	samples := stopSampling()
 	if ctx.Err() != nil {
 		return generator.ErrInterrupted
 	}
-	if err != nil {
+	if err := cmp.Or(err, beforeErr); err != nil {
 		return err
 	}
 	after, err := generator.DescribeBroker(o)
@@ -282,6 +275,7 @@ func (c *capacity) run(ctx context.Context, name string, streams []generator.Opt
 		c.checkStream(rep, &streams[0], "")
 		return []*report.Report{rep}, nil
 	}
+	announce(notes, name, streams)
 	c.workload, err = generator.RunStreams(ctx, name, streams, notes)
 	if err != nil {
 		return nil, err
@@ -297,25 +291,6 @@ func (c *capacity) run(ctx context.Context, name string, streams []generator.Opt
 	return reports, nil
 }
 
-// takePeak measures the disk during the peak. With phases, it does the same for the cores.
-func (c *capacity) takePeak(streams []generator.Options, reports []*report.Report, samples generator.BrokerSamples) {
-	o := &streams[0]
-	from, length := reports[0].Began.Add(o.Warmup), o.Duration
-	if peak, _ := peakOf(streams); o.Shape != nil {
-		from = from.Add(time.Duration(reports[0].Phases[peak].Second) * time.Second)
-		length = o.Shape[peak].Duration
-		c.Reached = 0
-		for _, rep := range reports {
-			c.Reached += rep.Phases[peak].Rate
-		}
-		if ns := samples.Rate(generator.CPUKey, from, length); ns != nil {
-			c.Cores = new(*ns / 1e9)
-		}
-	}
-	c.DiskOperations = samples.Rate("peregrineDiskOperations", from, length)
-	c.DiskBandwidth = samples.Rate("peregrineDiskBytes", from, length)
-}
-
 // judge adds a failure for each reason for which the workload does not fit.
 func (c *capacity) judge(reports []*report.Report) {
 	for _, r := range cmp.Or(c.Calculated, &calculation{}).Resources {
@@ -325,7 +300,11 @@ func (c *capacity) judge(reports []*report.Report) {
 		}
 	}
 	for _, rep := range reports {
-		worst, what := rep.MainLatency()
+		worst, _ := rep.MainLatency()
+		what := "send"
+		if rep.Consume != nil {
+			what = "delivery"
+		}
 		where := ""
 		for _, p := range rep.Phases {
 			if l := cmp.Or(p.Delivery, p.Response); l.P99Ns > worst.P99Ns {
@@ -474,7 +453,9 @@ func (c *capacity) rankResources(broker generator.BrokerState) {
 	add(fullest.Title, fullest.Share, 1)
 	add("cores", *cmp.Or(c.Cores, new(0.0)), broker.Number("peregrineCores", 0))
 	add("memory", k.NeedsMemoryBytes, broker.Number("peregrineMemoryBytes", 0))
-	add("disk space", k.NeedsDiskBytes, k.DiskBytes)
+	// The space of other programs' files is not available, but the present log will expire.
+	ownBytes := broker.Number(generator.LogEndKey, 0) - broker.Number("commitLogMinOffset", 0)
+	add("disk space", k.NeedsDiskBytes, min(k.DiskBytes, k.DiskFreeBytes+ownBytes))
 	add("disk throughput", *cmp.Or(c.DiskBandwidth, &k.DiskRate), cmp.Or(c.Conditions.Probe, &report.Probe{}).WriteRate)
 	slices.SortStableFunc(k.Resources, func(a, b resource) int { return cmp.Compare(b.Share, a.Share) })
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -25,6 +26,19 @@ func TestPlanRejectsInvalidMeasurements(t *testing.T) {
 	code := runBench([]string{"plan", "--rate", "1", "--addr", f.Addr(), "--pid", fmt.Sprint(os.Getppid())}, &stdout, &stderr)
 	if code != exit.Failed || !strings.Contains(stderr.String(), "--pid") || f.Sends.Load() > 0 {
 		t.Errorf("exit %d after %d sends, %s", code, f.Sends.Load(), stderr.String())
+	}
+}
+
+func TestPlanRejectsWhatItCannotPlanBeforeAnyLoad(t *testing.T) {
+	slave := benchtest.StartBroker(t, func(f *benchtest.Broker) { f.IsSlave = true })
+	idle := filepath.Join(t.TempDir(), "idle.yaml")
+	testutil.Must(t, os.WriteFile(idle, []byte("streams: [{name: a, rate: 1}]\nphases: [{duration: 1s, load: 0}]\n"), 0o600))
+	for flags, want := range map[string]string{"--rate 1": "is a slave", "--rate 1 --p99 -1s": "--p99 -1s", idle: "no phase has any load"} {
+		var out strings.Builder
+		code := runBench(strings.Fields("plan "+flags+" --addr "+slave.Addr()), &out, &out)
+		if code == exit.OK || !strings.Contains(out.String(), want) || slave.Sends.Load() > 0 {
+			t.Errorf("%s: exit code %d after %d sends: %s", flags, code, slave.Sends.Load(), &out)
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"encoding/json"
 	"fmt"
 	"testing"
 	"time"
@@ -8,7 +9,9 @@ import (
 	"peregrine/bench/generator"
 	"peregrine/bench/report"
 	"peregrine/bench/workload"
+	"peregrine/internal/stagetime"
 	"peregrine/internal/testutil"
+	"peregrine/wire"
 )
 
 func TestDiskFillsFromItsFreeSpace(t *testing.T) {
@@ -56,18 +59,48 @@ func TestPlanFailsForEachReasonThatAWorkloadDoesNotFit(t *testing.T) {
 	}
 }
 
-func TestPlanMeasuresTheDiskDuringThePeak(t *testing.T) {
+func TestPeakIsAWholePhaseOrTheEndOfARamp(t *testing.T) {
+	phase := func(seconds time.Duration, from, to float64) workload.Phase {
+		return workload.Phase{Duration: seconds * time.Second, From: from, To: to}
+	}
+	for name, c := range map[string]struct {
+		shape workload.Shape
+		want  string
+	}{
+		"no phases": {nil, "{0 0 100}"},
+		"a burst":   {workload.Shape{phase(5, 1, 1), phase(2, 50, 50), phase(5, 1, 1)}, "{5 2 5000}"},
+		"a ramp":    {workload.Shape{phase(10, 0, 20)}, "{9 1 1900}"},
+		"a pause":   {workload.Shape{phase(3, 0, 0)}, "{0 3 0}"},
+	} {
+		testutil.Equal(t, "the peak of "+name, fmt.Sprint(peakOf([]generator.Options{{Rate: 100, Shape: c.shape}})), c.want)
+	}
+}
+
+func TestPlanTakesEveryFigureFromThePeak(t *testing.T) {
 	began := time.Unix(1000, 0)
 	shape := workload.Shape{{Duration: 2 * time.Second, From: 1, To: 1}, {Duration: 2 * time.Second, From: 5, To: 5}}
-	rep := &report.Report{Began: began, Phases: []report.PhaseResult{{Rate: 100}, {Second: 2, Rate: 500}}}
+	quiet, busy := report.SeriesPoint{Acked: 100, NetworkIn: 1}, report.SeriesPoint{Acked: 500, NetworkIn: 7, NetworkOut: 9}
+	rep := &report.Report{Series: []report.SeriesPoint{quiet, quiet, busy, busy}, Internals: report.Internals{Began: began}}
 	var samples generator.BrokerSamples
 	for second, count := range []int{1, 10, 20, 30, 330, 630, 640} {
+		times, err := json.Marshal([]stagetime.BusyTime{{Stage: stagetime.KindLoop, ID: "0",
+			Load: time.Duration(count) * time.Millisecond}})
+		testutil.Must(t, err)
 		samples = append(samples, generator.BrokerSample{At: began.Add(time.Duration(second) * time.Second),
-			Info: generator.BrokerState{"peregrineDiskOperations": fmt.Sprint(count)}})
+			Info: generator.BrokerState{"peregrineDiskOperations": fmt.Sprint(count), generator.CPUKey: fmt.Sprint(2e6 * count),
+				wire.RuntimeBusyTimes: string(times)}})
 	}
-	var c capacity
+	c := capacity{load: rep}
 	c.takePeak([]generator.Options{{Rate: 100, Warmup: time.Second, Shape: shape}}, []*report.Report{rep}, samples)
-	testutil.Equal(t, "the rate, operations and bandwidth", fmt.Sprint(c.Reached, *c.DiskOperations, c.DiskBandwidth), "500 300 <nil>")
+	testutil.Equal(t, "the rate and the network", []float64{c.Reached, c.NetworkIn, c.NetworkOut}, []float64{500, 7, 9})
+	testutil.Equal(t, "the cores and the event loop", []float64{*c.Cores, c.load.Fullest().Share}, []float64{0.6, 0.3})
+	testutil.Equal(t, "the operations and the bandwidth", fmt.Sprint(*c.DiskOperations, c.DiskBandwidth), "300 <nil>")
+}
+
+func TestDiskSpaceOfOtherProgramsIsNotPlannedWith(t *testing.T) {
+	c := capacity{load: &report.Report{}, Calculated: &calculation{NeedsDiskBytes: 60, DiskBytes: 250, DiskFreeBytes: 30}}
+	c.rankResources(generator.BrokerState{generator.LogEndKey: "110", "commitLogMinOffset": "100"})
+	testutil.Equal(t, "the resources", c.Calculated.Resources, []resource{{"disk space", 1.5}})
 }
 
 func TestPlannedOperationsFollowFromTheTarget(t *testing.T) {

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -30,20 +31,16 @@ const (
 	bytesPerOperation = 100 << 10
 )
 
-// operationsFor returns the fewest operations a second with which the streams keep a p99 of target.
-// logRate is in bytes a second. usual is the trial's median latency, which a larger volume would
-// not shorten. It returns 0 if no volume would be enough.
-func operationsFor(streams []generator.Options, target, usual time.Duration, logRate float64) float64 {
-	if target <= usual {
-		return 0
-	}
+// operationsFor returns the fewest operations a second with which 99 % of the streams' messages
+// wait for the disk for at most wait. logRate is in bytes a second.
+func operationsFor(streams []generator.Options, wait time.Duration, logRate float64) float64 {
 	background := 0.0
 	if slices.ContainsFunc(streams, func(o generator.Options) bool { return o.Kind == workload.Delayed }) {
 		background = timerOperations
 	}
 	needed := 0.0
 	for _, o := range streams {
-		operations, waitMax := operationsWaitedFor+background, min(target-usual, syncWaitMax).Seconds()
+		operations, waitMax := operationsWaitedFor+background, min(wait, syncWaitMax).Seconds()
 		switch o.Kind {
 		case workload.Transactional: // the half message and the commit wait one after the other
 			operations += operationsWaitedFor
@@ -60,18 +57,24 @@ func (c *capacity) calculateOperations(streams []generator.Options, reports []*r
 		return
 	}
 	k := c.Calculated
-	k.NeedsOperations = math.Ceil(*c.DiskOperations)
-	if c.target == 0 || broker["flushDiskType"] != "SYNC_FLUSH" {
-		return
-	}
-	var usual time.Duration
+	k.NeedsOperations = math.Round(*c.DiskOperations)
+	var usual time.Duration // a larger volume would not shorten that part of the latency
 	for _, rep := range reports {
 		latency, _ := rep.MainLatency()
 		usual = max(usual, time.Duration(latency.P50Ns))
 	}
-	needed := operationsFor(streams, c.target, usual, k.ReplicaRate)
-	// If the trial has missed its target, the count may be all that its device can do.
-	if needed > 0 && (needed < k.NeedsOperations || c.hasMissedTarget) {
-		k.NeedsOperations = needed
+	switch {
+	case broker["flushDiskType"] != "SYNC_FLUSH":
+		k.operationsRule = "as the device has counted them; with ASYNC_FLUSH, no send waits for those operations"
+	case c.target == 0:
+		k.operationsRule = "as the device has counted them; give --p99 to get the fewest operations that keep a latency"
+	case c.target <= usual:
+		k.operationsRule = "as the device has counted them; more would not be enough, because even the median latency was above --p99"
+	default:
+		// If the trial has missed its target, the count may be all that its device can do.
+		if needed := operationsFor(streams, c.target-usual, k.ReplicaRate); needed < k.NeedsOperations || c.hasMissedTarget {
+			k.NeedsOperations = needed
+		}
+		k.operationsRule = fmt.Sprintf("for a p99 of %v", c.target)
 	}
 }

@@ -3,6 +3,7 @@ package bench
 import (
 	"fmt"
 	"io"
+	"math"
 	"strings"
 
 	"github.com/dustin/go-humanize"
@@ -42,7 +43,8 @@ func (c *capacity) measuredTable() table.Writer {
 	if c.DiskOperations == nil {
 		row("disk operations", "not measured", "the broker does not see the device of its log, or is not peregrine")
 	} else {
-		row("disk operations", report.Count(int64(*c.DiskOperations))+" IOPS", "counted by the device; fewer make each send wait longer")
+		row("disk operations", report.Count(int64(math.Round(*c.DiskOperations)))+" IOPS",
+			"counted by the device; fewer make each send wait longer")
 		row("disk bandwidth", bytesText(*c.DiskBandwidth)+"/s", "counted by the device, with its other users")
 	}
 	row("network", fmt.Sprintf("%s/s in, %s/s out", bytesText(c.NetworkIn), bytesText(c.NetworkOut)), "without replicas and TCP/IP headers")
@@ -63,9 +65,11 @@ func (k *calculation) table() table.Writer {
 	row("queue and index", fmt.Sprintf("%.0f bytes per message", k.QueueBytes+k.IndexBytes), "from the keys and the broker's settings")
 	row("data to the disk", bytesText(k.DiskRate)+"/s", "the device gets more with SYNC_FLUSH, which writes whole pages")
 	row("each replica", bytesText(k.ReplicaRate)+"/s from the master", "and the same machine, because it may have to take over")
-	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9), "at "+report.Count(int64(k.AverageRate))+" messages/s (--plan-rate)")
+	row("disk", fmt.Sprintf("%.1f GB per day", k.DiskPerDay/1e9),
+		"at "+report.Count(int64(k.AverageRate))+" messages/s, which --plan-rate sets")
 	if k.DiskBytes > 0 {
-		row("disk fills in", report.ThreeDigits(k.DiskDays)+" days", bytesText(k.DiskFreeBytes)+" free (--disk); "+k.diskRule)
+		row("disk fills in", report.ThreeDigits(k.DiskDays)+" days",
+			bytesText(k.DiskFreeBytes)+" free, unless --disk sets another size; "+k.diskRule)
 	}
 	row("page cache", bytesText(k.PageCacheBytes), fmt.Sprintf("for consumers that are %v behind (--lag)", k.Lag))
 	return t
@@ -99,15 +103,13 @@ func (c *capacity) answers() (all report.Statements) {
 	all.Add("calculated machine: %s%s of memory; a disk of %s, for the %s days of fileReservedTime",
 		cores, bytesText(k.NeedsMemoryBytes), bytesText(k.NeedsDiskBytes), report.ThreeDigits(k.ReservedDays))
 	if k.NeedsOperations > 0 {
-		basis := "as counted; with --p99, the plan has the fewest operations that keep that latency"
-		if c.target > 0 {
-			basis = fmt.Sprintf("for a p99 of %v", c.target)
-		}
-		all.Add("calculated volume, for the master and for each replica: %s IOPS and %s/s, %s",
-			report.Count(int64(k.NeedsOperations)), bytesText(*c.DiskBandwidth), basis)
+		const operationBytesMax = 256 << 10 // the device's count also has the bytes of other programs
+		all.Add("calculated volume, for the master and for each replica: %s IOPS and %s/s, %s", report.Count(int64(k.NeedsOperations)),
+			bytesText(min(*c.DiskBandwidth, k.NeedsOperations*operationBytesMax)), k.operationsRule)
 	}
 	if k.AreCoresMinimum {
-		all.Add("those cores are only a minimum, because this broker was more than half busy; repeat the plan on such a machine")
+		all.Add("those cores are only a minimum, because this broker was more than half busy; " +
+			"repeat the plan on a machine with that many cores")
 	}
 	var shares []string
 	for _, r := range k.Resources {

@@ -3,7 +3,9 @@ package bench
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -84,6 +86,7 @@ func runCommand() *cobra.Command {
 		defer generator.CleanUpStreams(streams, stderr)()
 		var all report.WorkloadRuns
 		for len(all.Rounds) < rounds && ctx.Err() == nil {
+			announce(stderr, w.Name, streams)
 			rep, err := generator.RunStreams(ctx, w.Name, streams, stderr)
 			if err != nil && len(all.Rounds) == 0 {
 				return err
@@ -96,4 +99,12 @@ func runCommand() *cobra.Command {
 		all.Spread = report.Spreads(all.Rounds)
 		return cmp.Or(out.write(stdout, stderr, all.Write, &all, all.Page), failIf(len(all.Failures()) > 0))
 	})
+}
+
+// announce says how long the user has to wait.
+func announce(notes io.Writer, name string, streams []generator.Options) {
+	fmt.Fprintf(notes, "running %s for %v, after %v of warm-up\n", name, streams[0].Duration, streams[0].Warmup)
+	if delay := slices.MaxFunc(streams, func(a, b generator.Options) int { return cmp.Compare(a.Delay, b.Delay) }).Delay; delay > 0 {
+		fmt.Fprintf(notes, "the last delayed messages are due %v after that\n", delay)
+	}
 }

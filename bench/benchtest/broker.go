@@ -34,11 +34,12 @@ type Broker struct {
 	TopicKnown int                                        // write queues of an existing topic; 0 = it does not exist
 	RouteBody  string                                     // response to GET_ROUTEINFO_BY_TOPIC
 	RouteOf    string                                     // for this topic only
-	IsNamesrv  bool                                       // behave like a name server
-	KeepsTopic bool                                       // reject topic deletion
-	Retries    bool                                       // deliver the first message of queue 1 again, as if its invisible time had ended
-	DropsAcks  bool                                       // do not respond to ACK_MESSAGE
-	HidesTopic bool                                       // refuse to say whether a topic exists
+	IsSlave    bool
+	IsNamesrv  bool // behave like a name server
+	KeepsTopic bool // reject topic deletion
+	Retries    bool // deliver the first message of queue 1 again, as if its invisible time had ended
+	DropsAcks  bool // do not respond to ACK_MESSAGE
+	HidesTopic bool // refuse to say whether a topic exists
 
 	Frozen sync.RWMutex // write-lock to stall the broker
 
@@ -218,8 +219,8 @@ func (f *Broker) handle(dst []byte, cmd *wire.Command) []byte {
 		}
 		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil, []byte(f.RouteBody))
 	case wire.RequestGetBrokerRuntimeInfo:
-		body := fmt.Appendf(nil, `{"table":{"brokerVersionDesc":"V5_5_0","commitLogMaxOffset":"%d","peregrineCpuNanos":"%d"}}`,
-			300*f.Messages.Load(), 1e9+FakeCPUNs*f.Messages.Load())
+		body := fmt.Appendf(nil, `{"table":{"brokerVersionDesc":"V5_5_0","commitLogMaxOffset":"%d","peregrineCpuNanos":"%d",`+
+			`"brokerActive":"%t"}}`, 300*f.Messages.Load(), 1e9+FakeCPUNs*f.Messages.Load(), !f.IsSlave)
 		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil, body)
 	case wire.RequestGetBrokerConfig:
 		return wire.AppendResponse(dst, cmd.Encoding, cmd.Opaque, wire.ResponseSuccess, "", nil,

@@ -12,7 +12,9 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"peregrine/bench/report"
 	"peregrine/internal/loop"
+	"peregrine/wire"
 )
 
 // BrokerState holds the settings and the runtime info of a broker.
@@ -91,14 +93,32 @@ func SampleBroker(o *Options) (stop func() BrokerSamples) {
 	}
 }
 
-// Rate returns by how much a counter has grown each second during a period, or nil.
-func (all BrokerSamples) Rate(key string, from time.Time, length time.Duration) *float64 {
+// ends returns the first and the last sample of a period that have a key. ok is false unless there
+// are two such samples.
+func (all BrokerSamples) ends(key string, from time.Time, length time.Duration) (first, last BrokerSample, ok bool) {
 	within := slices.DeleteFunc(slices.Clone(all), func(s BrokerSample) bool {
 		return s.Info[key] == "" || s.At.Before(from) || s.At.After(from.Add(length))
 	})
 	if len(within) < 2 {
+		return first, last, false
+	}
+	return within[0], within[len(within)-1], true
+}
+
+// Rate returns by how much a counter has grown each second during a period, or nil.
+func (all BrokerSamples) Rate(key string, from time.Time, length time.Duration) *float64 {
+	first, last, ok := all.ends(key, from, length)
+	if !ok {
 		return nil
 	}
-	first, last := within[0], within[len(within)-1]
 	return new((last.Info.Number(key, 0) - first.Info.Number(key, 0)) / last.At.Sub(first.At).Seconds())
+}
+
+// Busy returns the share of a period in which each stage of the broker was working.
+func (all BrokerSamples) Busy(from time.Time, length time.Duration) map[report.Stage]float64 {
+	first, last, _ := all.ends(wire.RuntimeBusyTimes, from, length)
+	readingOf := func(s BrokerSample) reading {
+		return reading{at: s.At, busy: []map[report.Stage]time.Duration{busyTimesOf(s.Info)}}
+	}
+	return usageBetween(readingOf(first), readingOf(last), readingOf(last)).busy
 }

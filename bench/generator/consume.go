@@ -123,7 +123,9 @@ func (r *run) validateConsume(rep *report.Report, warn, fail func(format string,
 	}
 	received := uint64(0)
 	isMissing := func(g report.GroupResult) bool { return g.Lost > 0 }
-	if most := r.opts.listenerRate(); rep.Rate > most && slices.ContainsFunc(c.Groups, isMissing) {
+	most := r.opts.listenerRate()
+	rep.HaveSlowListeners = rep.Rate > most
+	if rep.HaveSlowListeners && slices.ContainsFunc(c.Groups, isMissing) {
 		fail("the listeners were the limit: each group can process %.0f messages/s, so the missing messages may still be waiting; "+
 			"raise consumers or --drain, or lower processing", most)
 	}

@@ -49,19 +49,23 @@ func (r *run) read() (now reading) {
 			now.err = fmt.Errorf("%s does not report its CPU time; for a local broker, set --pid", t.control.addr)
 		}
 		now.cpu += time.Duration(used)
-		busy := map[report.Stage]time.Duration{}
-		var times []stagetime.BusyTime
-		_ = json.Unmarshal([]byte(info[wire.RuntimeBusyTimes]), &times) // other brokers report no stages
-		for _, b := range times {
-			busy[report.Stage{Kind: b.Stage, ID: b.ID}] = b.Load
-		}
-		now.busy = append(now.busy, busy)
+		now.busy = append(now.busy, busyTimesOf(info))
 	}
 	if r.opts.PID != 0 {
 		now.cpu, now.err = sysio.CPUOf(r.opts.PID)
 	}
 	now.at = time.Now()
 	return now
+}
+
+func busyTimesOf(info BrokerState) map[report.Stage]time.Duration {
+	busy := map[report.Stage]time.Duration{}
+	var times []stagetime.BusyTime
+	_ = json.Unmarshal([]byte(info[wire.RuntimeBusyTimes]), &times) // other brokers report no stages
+	for _, b := range times {
+		busy[report.Stage{Kind: b.Stage, ID: b.ID}] = b.Load
+	}
+	return busy
 }
 
 // brokerUsage is what the brokers have used since the warm-up.

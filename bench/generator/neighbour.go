@@ -36,7 +36,7 @@ func ShakeHands(ctx context.Context, stream *Options) (load report.NeighbourLoad
 	security := withAnyCertificate(stream.Security)
 	length := stream.Warmup + stream.Duration
 	completed := 0
-	for began := time.Now(); time.Since(began) < length && ctx.Err() == nil; time.Sleep(handshakeGap) {
+	for load.Began = time.Now(); time.Since(load.Began) < length && ctx.Err() == nil; time.Sleep(handshakeGap) {
 		dialing, cancel := context.WithTimeout(ctx, connectTimeout)
 		socket, err := security.DialSocket(dialing, stream.Addr)
 		cancel()
@@ -48,6 +48,7 @@ func ShakeHands(ctx context.Context, stream *Options) (load report.NeighbourLoad
 		completed++
 		_ = socket.Close()
 	}
+	load.Until = time.Now()
 	load.Rate = float64(completed) / length.Seconds()
 	return load
 }

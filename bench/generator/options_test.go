@@ -4,10 +4,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"peregrine/bench/requests"
 	"peregrine/bench/workload"
 	"peregrine/internal/message"
+	"peregrine/internal/testutil"
 )
 
 // The size limit applies to the encoded batch, not only to its bodies.
@@ -50,4 +52,10 @@ func TestAKeyMustBeOneShortWord(t *testing.T) {
 			t.Errorf("keys %v key %.20q: %v", opts.Keys, opts.Key, err)
 		}
 	}
+}
+
+func TestAStreamHasTheProcessingTimeAndWaitsForItsDelay(t *testing.T) {
+	o := optionsOfStream(DefaultOptions(), &workload.Stream{Batch: 1, Groups: 1, Delay: time.Minute, Processing: time.Second})
+	testutil.Equal(t, "the processing time and the drain", []time.Duration{o.Processing, o.Drain},
+		[]time.Duration{time.Second, 70 * time.Second})
 }

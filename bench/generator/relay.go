@@ -179,6 +179,7 @@ func (s *Relay) handle(c *conn, cmd *wire.Command) bool {
 		if !s.store(cmd) {
 			return false
 		}
+	case wire.RequestUpdateAndCreateTopic: // the relay serves any topic
 	case wire.RequestPullMessage:
 		return s.hold(c, cmd)
 	case wire.RequestGetMinOffset, wire.RequestGetMaxOffset:

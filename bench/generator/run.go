@@ -321,8 +321,8 @@ func pointOf(r *run, iv *measure.Interval, backlog int64) report.SeriesPoint {
 	p := report.SeriesPoint{
 		Second: float64(iv.StartNs-r.warmNs) / 1e9, Length: float64(iv.EndNs-iv.StartNs) / 1e9,
 		Acked: iv.Acked, Received: iv.Received, Offered: iv.Offered, Skipped: iv.Skipped, Errors: map[string]uint64{},
-		Backlog: backlog,
-		P50Ns:   h.ValueAtPercentile(50), P99Ns: h.ValueAtPercentile(99), MaxNs: h.Max(),
+		Backlog: backlog, NetworkIn: iv.Written, NetworkOut: iv.Read,
+		P50Ns: h.ValueAtPercentile(50), P99Ns: h.ValueAtPercentile(99), MaxNs: h.Max(),
 	}
 	for _, e := range iv.Errors.All() {
 		p.Errors[measure.CodeName(e.Code)] += e.Count

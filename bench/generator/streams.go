@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
@@ -71,7 +70,7 @@ func optionsOfStream(o Options, s *workload.Stream) Options {
 	o.Batch = s.Batch
 	o.Size = 0
 	for _, b := range s.Bodies {
-		o.SizeMix = append(o.SizeMix, workload.SizeShare{Bytes: b.Bytes, Weight: b.Weight, Content: b.Content})
+		o.SizeMix = append(o.SizeMix, workload.SizeShare(b))
 		o.Size = max(o.Size, b.Bytes)
 	}
 	o.Tags = s.Tags
@@ -111,10 +110,6 @@ func RunStreams(ctx context.Context, name string, streams []Options, notes io.Wr
 		}
 	}
 
-	fmt.Fprintf(notes, "running %s for %v, after %v of warm-up\n", name, streams[0].Duration, streams[0].Warmup)
-	if delay := slices.MaxFunc(streams, func(a, b Options) int { return cmp.Compare(a.Delay, b.Delay) }).Delay; delay > 0 {
-		fmt.Fprintf(notes, "the last delayed messages are due %v after that\n", delay)
-	}
 	if streams[0].Started != nil {
 		streams[0].Started()
 	}

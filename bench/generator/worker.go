@@ -6,6 +6,7 @@ import (
 	"math"
 	"runtime"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -143,6 +144,9 @@ func (w *worker) work() {
 	}
 	defer close(w.full)
 	defer w.disconnectAll()
+	if w.run.opts.Rate == 0 { // a closed loop has no schedule that would make it wait for the other streams
+		time.Sleep(time.Until(w.run.timeOf(w.run.boundaries[0])))
+	}
 	w.begin()
 	for w.step() {
 	}

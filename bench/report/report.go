@@ -63,6 +63,7 @@ type Internals struct {
 	ProfileMissing      string // why Profile is nil or incomplete, if a profile was asked for
 	Mishandled          string // the wrong deliveries that no overload explains; for commands that excuse the other failures
 	HaveConsumersLagged bool   // only `bench plan` finds that out
+	HaveSlowListeners   bool   // the stream's processing time allows less than its rate
 	HasMissedRate       bool
 	StreamKind          workload.Kind
 	LagFailure          string // the element of Failures that is about generator lag, or ""
@@ -245,10 +246,13 @@ type DispatchResult struct {
 
 // NeighbourLoad is what a neighbour achieved in one run, including the warm-up.
 type NeighbourLoad struct {
-	Rate   float64 `json:"rate"` // messages or handshakes per second
-	Sent   uint64  `json:"sent"`
-	Errors uint64  `json:"errors"`
-	Remark string  `json:"remark,omitempty"` // an example of the errors
+	// It ran at its full strength from Began until Until.
+	Began  time.Time `json:"began"`
+	Until  time.Time `json:"until"`
+	Rate   float64   `json:"rate"` // messages or handshakes per second
+	Sent   uint64    `json:"sent"`
+	Errors uint64    `json:"errors"`
+	Remark string    `json:"remark,omitempty"` // an example of the errors
 
 	Mishandled string `json:"-"` // as in Internals
 }
@@ -300,17 +304,19 @@ type Probe struct {
 
 // SeriesPoint is one second of the run.
 type SeriesPoint struct {
-	Second   float64           `json:"second"` // start of the interval, from the end of the warm-up
-	Length   float64           `json:"length"` // seconds
-	Acked    uint64            `json:"acked"`
-	Received uint64            `json:"received,omitempty"`
-	Offered  uint64            `json:"offered,omitempty"`
-	Skipped  uint64            `json:"skipped,omitempty"`
-	Backlog  int64             `json:"backlog,omitempty"` // deliveries that are due at its end, of all groups
-	Errors   map[string]uint64 `json:"errors,omitempty"`
-	P50Ns    int64             `json:"p50Ns"` // see Report.MainLatency
-	P99Ns    int64             `json:"p99Ns"`
-	MaxNs    int64             `json:"maxNs"`
+	Second     float64           `json:"second"` // start of the interval, from the end of the warm-up
+	Length     float64           `json:"length"` // seconds
+	Acked      uint64            `json:"acked"`
+	Received   uint64            `json:"received,omitempty"`
+	Offered    uint64            `json:"offered,omitempty"`
+	Skipped    uint64            `json:"skipped,omitempty"`
+	NetworkIn  uint64            `json:"-"` // see Report
+	NetworkOut uint64            `json:"-"`
+	Backlog    int64             `json:"backlog,omitempty"` // deliveries that are due at its end, of all groups
+	Errors     map[string]uint64 `json:"errors,omitempty"`
+	P50Ns      int64             `json:"p50Ns"` // see Report.MainLatency
+	P99Ns      int64             `json:"p99Ns"`
+	MaxNs      int64             `json:"maxNs"`
 }
 
 // Spike is the slowest request of a time in which Report.MainLatency was far above its median.

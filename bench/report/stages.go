@@ -101,6 +101,8 @@ func (rep *Report) FindLimit() *Limit {
 	switch {
 	case rejected >= 0:
 		return &Limit{"broker", fmt.Sprintf("it has rejected requests with %s: %s", rep.Errors[rejected].Name, rep.Errors[rejected].Remark)}
+	case rep.HaveSlowListeners && !rep.HasMissedRate:
+		return &Limit{"generator", "its listeners take too long for this rate; raise consumers, or lower processing"}
 	case rep.LagFailure != "" && rep.GeneratorBusy < fullShare:
 		return &Limit{"generator", "it has sent its requests late, because it had to wait for a core; run it on a machine of its own"}
 	case fullest.Share >= fullShare && rep.LagFailure == "" && fullest.Share >= rep.GeneratorBusy:
@@ -109,7 +111,8 @@ func (rep *Report) FindLimit() *Limit {
 		return &Limit{"generator", fmt.Sprintf("its busiest thread worked for %s of the time; raise --threads, --connections and "+
 			"--pull-connections, or run it on a machine of its own", generator)}
 	case rep.HaveConsumersLagged && !rep.HasMissedRate && fullest.Title != "":
-		return &Limit{"generator", "its consumers wait for each response, and no stage of the broker was full; raise --pull-connections"}
+		return &Limit{"generator", "its consumers wait for each response, and no stage of the broker was full; raise --pull-connections, " +
+			"or consumers in a workload file"}
 	case rep.StreamKind == workload.Ordered:
 		return &Limit{"generator", "each producer of an ordered stream waits for its response; raise producers"}
 	}

@@ -30,3 +30,13 @@ func TestPhasesOfSeveralRoundsShowTheMediansAndTheSlowestRecovery(t *testing.T) 
 	rounds = append(rounds, round(200, 30, nil))
 	testutil.Contains(t, "the table", Render(phaseTable(rounds), true), "| not within the run |")
 }
+
+func TestWorkloadCountsTheMessagesOfAllStreams(t *testing.T) {
+	w := WorkloadReportOf("shop", []*Report{{Rate: 10, Internals: Internals{Stored: 100}}, {Rate: 5, Internals: Internals{Stored: 50}}})
+	testutil.Equal(t, "the rate and the messages", []float64{w.Whole.Rate, float64(w.Whole.Stored)}, []float64{15, 150})
+}
+
+func TestSlowListenersAreNotBlamedOnTheConnections(t *testing.T) {
+	rep := Report{Internals: Internals{HaveConsumersLagged: true, HaveSlowListeners: true}}
+	testutil.Contains(t, "the limit", rep.FindLimit().String(), "the generator was the limit: its listeners")
+}

@@ -39,6 +39,17 @@ func (s Shape) Peak() (load float64) {
 	return load
 }
 
+// Loads returns the mean load of each second.
+func (s Shape) Loads() (loads []float64) {
+	for _, p := range s {
+		seconds := p.Duration.Seconds()
+		for middle := 0.5; middle < seconds; middle++ {
+			loads = append(loads, p.From+(p.To-p.From)*middle/seconds)
+		}
+	}
+	return loads
+}
+
 // EndsBurst reports whether the load of phase i is above the load before it, and falls after it. If
 // so, before is the last earlier phase with a lower load.
 func (s Shape) EndsBurst(i int) (before int, ok bool) {
