@@ -345,5 +345,5 @@ func (d *draws) prepareMeasurement(ctx context.Context, s *side, w workload) err
 	if err := errors.Join(s.settle(ctx), s.placeBacklog(ctx, w, &d.store.content)); err != nil {
 		return err
 	}
-	return errors.Join(touchMemory(touchedBytes), s.volume.limit(volumes[w.disk]))
+	return s.volume.limit(volumes[w.disk])
 }

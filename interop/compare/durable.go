@@ -331,7 +331,7 @@ func (d *durableComparison) measureRun(ctx context.Context, s *side, r *row, pro
 		defer func() { err = errors.Join(err, <-saved) }()
 	}
 	err = d.whileRunning(s, r, func() (err error) {
-		if err := errors.Join(touchMemory(touchedBytes), s.volume.limit(r.durable.limitsOf(s))); err != nil {
+		if err := s.volume.limit(r.durable.limitsOf(s)); err != nil {
 			return err
 		}
 		jitBefore := s.jitCPU()

@@ -123,10 +123,6 @@ func boundAbove(p99 float64) (bound float64) {
 }
 
 func (c *comparison) runAtRate(ctx context.Context, s *side, rate float64, duration time.Duration) (sample, error) {
-	added := int(rate*duration.Seconds()) * (bodyBytes + recordOverhead)
-	if err := touchMemory(max(added, touchedBytes)); err != nil {
-		return sample{}, err
-	}
 	r := rowAtRate(rate)
 	m, err := c.measure(ctx, s, r, duration)
 	fmt.Fprintf(os.Stderr, "  %-9s %7.0f/s for %v: %s  %q\n", s.name, rate, duration, m.describe(r), m.problems)

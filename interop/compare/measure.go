@@ -29,10 +29,6 @@ const (
 	idleInterval = 150 * time.Millisecond
 	idleCPUMax   = 30 * time.Millisecond
 	idleWaitMax  = 1500 * time.Millisecond
-	// touchedBytes covers the page cache that a run of touchedDuration adds, per started 2 KiB of
-	// body size.
-	touchedBytes    = 384 << 20
-	touchedDuration = 2 * time.Second
 	// The JIT compiler is nearly done once it takes under warmJITShare of the CPU, in each of
 	// warmSteps consecutive runs of a warmStep.
 	warmStep     = 3 * time.Second
@@ -151,6 +147,7 @@ type comparison struct {
 	options
 	sides       []*side
 	application *application // of the current row, if it has one
+	suspendable []*side      // brokers of Apache that may be suspended while another side runs
 	control     *side        // of the current row, if it has a gRPC neighbour or hasControlOnVolume
 }
 
@@ -208,12 +205,7 @@ func (c *comparison) measureRounds(ctx context.Context, r *row) ([][]sample, err
 	if r.isApplication() || r.hasNeighbour() {
 		duration = c.applicationDuration
 	}
-	return c.interleave(r, func(s *side) (sample, error) {
-		if err := touchMemory(r.addedBytes(duration)); err != nil {
-			return sample{}, err
-		}
-		return c.measure(ctx, s, r, duration)
-	})
+	return c.interleave(r, func(s *side) (sample, error) { return c.measure(ctx, s, r, duration) })
 }
 
 // interleave calls measure for each side in each round, and returns the samples by side and round.
@@ -237,17 +229,9 @@ func (c *comparison) interleave(r *row, measure func(*side) (sample, error)) ([]
 	return samples, nil
 }
 
-// addedBytes estimates the page cache that a run adds.
-func (r *row) addedBytes(duration time.Duration) int {
-	o := r.options("", 0)
-	if !r.isGenerated() || o.Backlog > 0 {
-		return touchedBytes
-	}
-	return touchedBytes * (1 + o.Size/2048) * max(1, int(duration/touchedDuration))
-}
-
 // prepare starts the broker if necessary, and warms it up with the row's load.
 func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
+	c.suspendOthers(s, r)
 	if r == startRow { // each run starts the broker
 		s.stop()
 		return nil
@@ -290,7 +274,7 @@ func (c *comparison) prepare(ctx context.Context, s *side, r *row) (err error) {
 
 // warmupOf returns how long Apache warms up with the load of a row, if that kind of load is new.
 func (c *comparison) warmupOf(r *row) time.Duration {
-	if r.isApplication() || r == largeGRPCRow {
+	if r.isApplication() || r == largeGRPCRow || r == threeNodesRow {
 		return lowRateWarmFactor * c.warm
 	}
 	return c.warm
@@ -329,6 +313,7 @@ func (c *comparison) warmApache(ctx context.Context, s *side, r *row) error {
 // measure runs the row once. The CPU time runs from the first request until dispatch has caught up
 // and the broker is idle, so it includes indexing and flushing.
 func (c *comparison) measure(ctx context.Context, s *side, r *row, duration time.Duration) (m sample, err error) {
+	c.suspendOthers(s, r)
 	switch {
 	case r.setup == volumeTakeover:
 		return c.measureTakeover(ctx, s)
@@ -380,6 +365,9 @@ func (c *comparison) measureGenerated(ctx context.Context, s *side, r *row, dura
 		return m, err
 	}
 	elapsed := time.Since(began)
+	if o.Consumes == generator.ConsumeOnce { // the run goes on to the end of the second in which its backlog has ended
+		elapsed = time.Duration(rep.Seconds * float64(time.Second))
+	}
 	after, err := s.cpuWhenIdle()
 	messages := m.addReport(rep)
 	if messages == 0 {

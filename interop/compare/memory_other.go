@@ -5,5 +5,3 @@ package main
 import "errors"
 
 func evictFiles(int, string) error { return errors.ErrUnsupported }
-
-func touchMemory(int) error { return nil }

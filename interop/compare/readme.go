@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -41,7 +42,7 @@ var (
 	backlogRow    = &row{name: "backlog", mode: "catchup", change: func(o *generator.Options) { o.Size = bodyBytes }}
 	threeNodesRow = &row{name: "three-nodes", setup: lockedDown, mode: "e2e", change: func(o *generator.Options) {
 		o.Size = bodyBytes
-		o.Rate = 3000
+		o.Rate = 1000
 		o.Poisson = true
 		o.Keys = true
 		o.Encoding = wire.EncodingJSON
@@ -62,7 +63,7 @@ func parseReadme(arguments []string) (o options, selected []*row, err error) {
 	pflag.DurationVar(&o.duration, "duration", readmeDuration, "length of one round")
 	pflag.DurationVar(&o.tailDuration, "tail-duration", tailDuration, "replaces --duration for the rows tail-*")
 	pflag.DurationVar(&o.warm, "warm", 40*time.Second, "Apache's shortest warm-up for each kind of load, "+
-		"which the application rows and the row "+largeGRPCRow.name+" triple")
+		"which the rows with few requests a second triple")
 	pflag.StringVar(&o.heap, "heap", "4g", "heap size of Apache's broker")
 	pflag.StringVar(&o.dir, "dir", os.TempDir(), "parent directory of the temporary stores, which need about 30 GB")
 	pflag.BoolVar(&o.write, "write", false, "publish the results in both READMEs, "+resultsFile+" and the pictures")
@@ -100,6 +101,7 @@ func readmeCommand(ctx context.Context, arguments []string) error {
 		return err
 	}
 	sides := readmeSides(&o)
+	apaches := slices.DeleteFunc(slices.Clone(sides), func(s *side) bool { return !s.isApache() })
 	stopAll := func() {
 		for _, s := range sides {
 			s.stop()
@@ -111,7 +113,7 @@ func readmeCommand(ctx context.Context, arguments []string) error {
 	for _, r := range selected {
 		fmt.Fprintln(os.Stderr, time.Now().Format(time.TimeOnly), "row", r.name)
 		for _, together := range sidesOfRow(r, sides) {
-			c := comparison{options: o, sides: together}
+			c := comparison{options: o, sides: together, suspendable: apaches}
 			if r == threeNodesRow || r == startRow {
 				stopAll()
 				c.heap = replicaHeap
@@ -176,7 +178,7 @@ func sidesOfRow(r *row, all []*side) [][]*side {
 	switch {
 	case r.isTail():
 		return [][]*side{inMode(r.modeSuffix())}
-	case r == threeNodesRow: // six brokers of Apache would take the cores and the memory from each other
+	case r == threeNodesRow || r.isApplication(): // their idle brokers cannot be suspended
 		return [][]*side{inMode(asyncSuffix), inMode(syncSuffix)}
 	case r == startRow: // Apache's start mostly depends on the heap that it is given
 		return [][]*side{all[len(all)-1:]}
@@ -277,4 +279,21 @@ func (c *comparison) measureStart(ctx context.Context, s *side) (m sample, err e
 	}
 	m.downtime, err = s.timeStart(ctx, &c.options)
 	return m, err
+}
+
+// suspendOthers leaves the cores to one side, because an idle Apache broker takes a tenth of a
+// core. A broker keeps running while a Java application or its replicas expect its heartbeats.
+func (c *comparison) suspendOthers(active *side, r *row) {
+	for _, s := range c.suspendable {
+		isNeeded := s == active || (slices.Contains(c.sides, s) && (r.isApplication() || r.setup.isReplicated()))
+		switch {
+		case s.Broker == nil:
+		case !isNeeded:
+			s.isSuspended = syscall.Kill(s.pid, syscall.SIGSTOP) == nil
+		case s.isSuspended:
+			s.isSuspended = false
+			_ = syscall.Kill(s.pid, syscall.SIGCONT) // the run reports a broker that has exited
+			time.Sleep(resumeTime)
+		}
+	}
 }

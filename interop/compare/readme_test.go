@@ -204,7 +204,7 @@ func TestEachRowHasItsBrokersInTheRightModes(t *testing.T) {
 	const async, sync = "Apache-async:ASYNC earlier-async:ASYNC peregrine-async:ASYNC", "Apache-sync:SYNC earlier-sync:SYNC"
 	for r, want := range map[*row][]string{
 		pipelinedRow:       {async + " " + sync + " peregrine-sync:SYNC"},
-		pullApplicationRow: {async + " " + sync + " 4-loops-sync:SYNC peregrine-sync:SYNC"},
+		pullApplicationRow: {async, sync + " 4-loops-sync:SYNC peregrine-sync:SYNC"},
 		threeNodesRow:      {async, sync + " peregrine-sync:SYNC"},
 		asyncTailRow:       {async},
 		syncTailRow:        {sync + " peregrine-sync:SYNC"},

@@ -40,7 +40,8 @@ type side struct {
 	settings        map[string]string // added to the settings of the setup
 	needsGRPC       bool              // Apache runs inside its proxy in every setup
 
-	interop.Broker // nil while stopped
+	interop.Broker      // nil while stopped
+	isSuspended    bool // see suspendOthers
 	setup          setup
 	warmed         map[string]bool // the kinds of load that this process has had
 	dir            string
