@@ -81,13 +81,14 @@ type calculation struct {
 	AreCoresMinimum  bool    `json:"areCoresMinimum"`
 	NeedsMemoryBytes float64 `json:"needsMemoryBytes"`
 	NeedsDiskBytes   float64 `json:"needsDiskBytes"`
-	// NeedsOperations is the IOPS of the disk, or 0 if the device was not counted.
+	// The IOPS and the bytes/s of the disk are 0 if its device was not counted.
 	NeedsOperations float64 `json:"needsOperations"`
+	NeedsBandwidth  float64 `json:"needsBandwidth"`
 	// Resources has each resource of the broker's machine whose size is known, the fullest first.
 	Resources []resource `json:"resources"`
 
-	operationsRule string // where NeedsOperations comes from
-	diskRule       string // what happens after DiskDays, and at which usage
+	volumeRule string // where NeedsOperations comes from
+	diskRule   string // what happens after DiskDays, and at which usage
 }
 
 type resource struct {
@@ -250,7 +251,7 @@ func (c *capacity) measure(ctx context.Context, name string, streams []generator
 		c.calculate(streams, after)
 	}
 	c.judge(reports)
-	c.calculateOperations(streams, reports, after)
+	c.calculateVolume(streams, reports, after)
 	return nil
 }
 

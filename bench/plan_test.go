@@ -119,15 +119,22 @@ func TestPlannedOperationsFollowFromTheTarget(t *testing.T) {
 		"a tight target":            {normal, 6 * ms, "SYNC_FLUSH", false, 1000},
 		"a device that is too slow": {normal, 6 * ms, "SYNC_FLUSH", true, 2010},
 		"a target below the median": {normal, ms, "SYNC_FLUSH", true, 1000},
-		"timers":                    {generator.Options{Rate: 1000, Kind: workload.Delayed}, 202 * ms, "SYNC_FLUSH", false, 530},
+		"timers":                    {generator.Options{Rate: 1000, Kind: workload.Delayed}, 202 * ms, "SYNC_FLUSH", false, 170},
 		"transactions":              {generator.Options{Rate: 1000, Kind: workload.Transactional}, 22 * ms, "SYNC_FLUSH", false, 810},
 		"blocking producers": {generator.Options{Rate: 1000, Kind: workload.Ordered, Connections: 8}, time.Second, "SYNC_FLUSH",
 			false, 510},
 	} {
-		plan := capacity{target: c.target, hasMissedTarget: c.hasMissed, DiskOperations: new(1000.0),
+		plan := capacity{target: c.target, hasMissedTarget: c.hasMissed, DiskOperations: new(1000.0), DiskBandwidth: new(1e7),
 			Calculated: &calculation{ReplicaRate: 10 * bytesPerOperation}}
 		trial := &report.Report{Response: &report.Latency{P50Ns: int64(2 * ms)}}
-		plan.calculateOperations([]generator.Options{c.stream}, []*report.Report{trial}, generator.BrokerState{"flushDiskType": c.flush})
+		plan.calculateVolume([]generator.Options{c.stream}, []*report.Report{trial}, generator.BrokerState{"flushDiskType": c.flush})
 		testutil.Equal(t, "the operations for "+name, plan.Calculated.NeedsOperations, c.want)
 	}
+}
+
+func TestPlannedBandwidthHasRoomForTheLargestWrite(t *testing.T) {
+	streams := []generator.Options{{Rate: 1000}}
+	testutil.Equal(t, "the spare bandwidth", spareBandwidthFor(streams, 50*time.Millisecond, 1000), 20*zerosStepBytes)
+	streams = append(streams, generator.Options{Rate: 100, Kind: workload.Delayed})
+	testutil.Equal(t, "that with timers and a loose target", spareBandwidthFor(streams, time.Second, 1000), 10*(zerosStepBytes+500_000))
 }

@@ -103,9 +103,8 @@ func (c *capacity) answers() (all report.Statements) {
 	all.Add("calculated machine: %s%s of memory; a disk of %s, for the %s days of fileReservedTime",
 		cores, bytesText(k.NeedsMemoryBytes), bytesText(k.NeedsDiskBytes), report.ThreeDigits(k.ReservedDays))
 	if k.NeedsOperations > 0 {
-		const operationBytesMax = 256 << 10 // the device's count also has the bytes of other programs
 		all.Add("calculated volume, for the master and for each replica: %s IOPS and %s/s, %s", report.Count(int64(k.NeedsOperations)),
-			bytesText(min(*c.DiskBandwidth, k.NeedsOperations*operationBytesMax)), k.operationsRule)
+			bytesText(k.NeedsBandwidth), k.volumeRule)
 	}
 	if k.AreCoresMinimum {
 		all.Add("those cores are only a minimum, because this broker was more than half busy; " +
