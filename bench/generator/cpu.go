@@ -17,7 +17,7 @@ import (
 	"peregrine/wire"
 )
 
-// cpuRequest asks peregrine to add cpuKey and wire.RuntimeBusyTimes to its runtime info. Other
+// cpuRequest asks peregrine to add CPUKey and wire.RuntimeBusyTimes to its runtime info. Other
 // brokers ignore it.
 type cpuRequest struct {
 	CPU  bool `wire:"peregrineCpuNanos"`

@@ -30,7 +30,8 @@ const (
 	DurationMax     = 24 * time.Hour
 )
 
-// A spike is a latency of more than spikeMin, and of more than spikeFactor times the median.
+// A spike is a latency of more than measure.SpikeMin, and of more than spikeFactor times the
+// median.
 const (
 	spikeFactor = 5
 	spikesMax   = 5 // in a report

@@ -47,9 +47,9 @@ type Options struct {
 	Poisson     bool             // open loop: random instead of evenly spaced arrivals
 	Size        int              // body bytes of a message
 	SizeMix     workload.SizeMix // overrides Size
-	Compression float64          // target ratio for bodies of at least compressBytesMin; 0 disables
+	Compression float64          // target ratio for bodies of at least requests.CompressBytesMin; 0 disables
 	Batch       int              // messages in a request
-	Tags        string           // amountPlaceholder stands for the message's amount
+	Tags        string           // requests.AmountPlaceholder stands for the message's amount
 	Keys        bool             // a unique key per message
 	Key         string           // one key for all messages; excludes Keys
 	Properties  int              // user properties per message
@@ -76,7 +76,7 @@ type Options struct {
 	PID int // of a local broker, to measure its CPU time; 0 asks the brokers
 
 	Keep    bool     // --keep
-	cleanup *cleanup // see cleanUpLater
+	cleanup *cleanup // see CleanUpLater
 
 	ProfileDir  string // if set, broker profiles are saved here
 	ProfileHTTP string // address of the broker's /debug/pprof/; empty asks a local broker

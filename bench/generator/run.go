@@ -32,7 +32,7 @@ type run struct {
 	preparing  sync.Mutex // lets one group at a time prepare its next pass
 
 	id        uint32 // identifies this run in stamps
-	neighbour *run   // see Options.isNeighbour; usually nil
+	neighbour *run   // see Options.IsNeighbour; usually nil
 
 	// These belong to the caller of measure.
 	report        *report.Report

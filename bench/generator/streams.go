@@ -140,7 +140,7 @@ func RunStreams(ctx context.Context, name string, streams []Options, notes io.Wr
 // streamsStartTime lets all workers start before the first message is due.
 const streamsStartTime = 50 * time.Millisecond
 
-// CleanUpStreams is cleanUpLater for the streams of a workload.
+// CleanUpStreams is CleanUpLater for the streams of a workload.
 func CleanUpStreams(streams []Options, notes io.Writer) func() {
 	var finishes []func()
 	for i := range streams {

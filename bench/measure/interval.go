@@ -35,7 +35,7 @@ type Interval struct {
 	Response *hdr.Histogram // ns from the intended send time; nil in a closed loop
 	Service  *hdr.Histogram // ns from the actual send time
 	Lag      *hdr.Histogram // ns by which the generator was late; nil in a closed loop
-	Delivery *hdr.Histogram // ns from the intended send time to consumption; consumeArriving only
+	Delivery *hdr.Histogram // ns from the intended send time to consumption; only beside producers
 	Pull     *hdr.Histogram // ns per non-empty pull; only when reading a backlog
 }
 
@@ -62,7 +62,7 @@ func (iv *Interval) Primary() *hdr.Histogram {
 	return cmp.Or(iv.Delivery, iv.Pull, iv.Response, iv.Service)
 }
 
-// Record adds a latency to h, clamped to latencyMaxNs.
+// Record adds a latency to h, clamped to LatencyMaxNs.
 //
 // hot: 0 allocs
 func (iv *Interval) Record(h *hdr.Histogram, ns int64) {

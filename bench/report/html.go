@@ -44,7 +44,7 @@ type pageFigure struct{ Name, Value string }
 type PageLine struct {
 	Label  string        `json:"label"` // labels that match up to the first comma share a color
 	What   string        `json:"what"`  // the kind of latency shown
-	Curve  []float64     `json:"curve"` // milliseconds at percentiles: see curveOf
+	Curve  []float64     `json:"curve"` // milliseconds at percentiles: see curveOf in package measure
 	Series []SeriesPoint `json:"series"`
 }
 

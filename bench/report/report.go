@@ -141,7 +141,7 @@ type Latency struct {
 	P9999  int64   `json:"p99_99Ns"`
 	MaxNs  int64   `json:"maxNs"`
 
-	Curve []float64 `json:"curveMs,omitempty"` // see curveOf
+	Curve []float64 `json:"curveMs,omitempty"` // see curveOf in package measure
 }
 
 // Title describes the workload in one line.
@@ -241,7 +241,7 @@ type DispatchResult struct {
 	AfterSeconds float64 `json:"afterSeconds"` // time waited since the last response
 	Grown        int64   `json:"grown"`        // growth of the maximum offsets
 	Acknowledged uint64  `json:"acknowledged"` // expected growth
-	InTime       bool    `json:"inTime"`       // caught up within dispatchLagMax, so the rate is valid
+	InTime       bool    `json:"inTime"`       // caught up within generator.DispatchLagMax, so the rate is valid
 }
 
 // NeighbourLoad is what a neighbour achieved in one run, including the warm-up.
