@@ -126,3 +126,14 @@ func TestSlowReadsLeaveRoomForProducersWithAsyncFlush(t *testing.T) {
 	testutil.Equal(t, "after a quick read", largeReadsInFlight(t, time.Millisecond, true), 8)
 	testutil.Equal(t, "after a slow read, without producers", largeReadsInFlight(t, 3*time.Millisecond, false), 8)
 }
+
+// With SYNC_FLUSH, a consumer's commits cause a sync now and then, even without any producer.
+func TestARareSyncLimitsReadsOnlyBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pacer := base.NewPacer()
+		pacer.NoteSync(time.Now())
+		testutil.Equal(t, "reads are limited after a sync", pacer.LimitsReads(), true)
+		time.Sleep(200 * time.Millisecond)
+		testutil.Equal(t, "reads are limited a little later", pacer.LimitsReads(), false)
+	})
+}

@@ -14,8 +14,8 @@ import (
 // small enough that the kernel need not evict a record before its consumer has read it.
 const PrefetchBytesMax = 64 << 20
 
-// prefetchBatchBytes is the cost of the reads that are started and awaited together, while no
-// producer waits for syncs. For a small read, putting a thread to sleep and waking it costs more
+// prefetchBatchBytes is the cost of the reads that are started and awaited together, unless the
+// Pacer limits reads. For a small read, putting a thread to sleep and waking it costs more
 // than the read itself.
 const prefetchBatchBytes = 8 * base.OperationBytes
 
@@ -143,7 +143,7 @@ func (p *prefetch) add(r Range) {
 	}
 	p.batch = append(p.batch, r)
 	p.batchCost += r.cost()
-	if p.batchCost >= prefetchBatchBytes || p.log.pacer.SyncsAreAwaited() {
+	if p.batchCost >= prefetchBatchBytes || p.log.pacer.LimitsReads() {
 		p.startBatch()
 	}
 }
@@ -165,7 +165,7 @@ func (p *prefetch) startBatch() {
 		l.finishReads(batch)
 		return
 	}
-	for _, r := range batch {
+	for _, r := range joinAdjacent(batch) {
 		l.eachFileOf(r, sysio.StartRead)
 	}
 	go func() {
@@ -179,6 +179,19 @@ func (p *prefetch) startBatch() {
 			}
 		}
 	}()
+}
+
+// joinAdjacent lets the disk read consecutive blocks in one operation. The kernel joins only the
+// pages of a single call.
+func joinAdjacent(ranges []Range) (joined []Range) {
+	for _, r := range ranges {
+		if last := len(joined) - 1; last >= 0 && joined[last].To == r.From {
+			joined[last].To = r.To
+		} else {
+			joined = append(joined, r)
+		}
+	}
+	return joined
 }
 
 func (l *CommitLog) finishReads(batch []Range) {

@@ -166,6 +166,14 @@ func (p *Pacer) SyncsAreAwaited() bool {
 	return time.Since(p.lastSync) < syncsAwaitedFor
 }
 
+// LimitsReads reports whether the depth applies now, so that each read should be small. The rare
+// syncs of a broker without producers, as for consumer offsets, make that true only briefly.
+func (p *Pacer) LimitsReads() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.depthApplies()
+}
+
 func (p *Pacer) depthApplies() bool { return time.Since(p.lastSync) < depthAppliesFor }
 
 // BeginRead waits until the disk has room for some ranges with this many bytes in all, and returns
