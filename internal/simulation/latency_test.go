@@ -181,7 +181,7 @@ func (n *node) evict(p *process, e faultfs.Event) {
 	switch {
 	case e.Op == faultfs.OpUsage:
 		p.disk.Evict()
-	case e.Op == faultfs.OpRead && isCalledBy("commitlog.(*CommitLog).startRead"):
+	case e.Op == faultfs.OpRead && isCalledBy("commitlog.awaitPages"):
 		time.Sleep(n.latency.next("disk"))
 	case e.Op == faultfs.OpCacheMiss && isCalledBy("pop.(*search)"):
 		n.latency.coldPops.Add(1)
