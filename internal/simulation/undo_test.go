@@ -45,6 +45,9 @@ func (s *simulation) undo(st step) {
 	}
 	s.backupDisk = nil
 	s.mayRestartLights()
+	if s.trace.sawCorruption() { // the base snapshot may be older than the hole, whatever was saved since
+		s.mayRepeatPops(popLogGap)
+	}
 	s.outcome.Counts[undoneMistakes]++
 	if s.cluster != nil {
 		s.cluster.epoch = 0 // the controllers are new too
