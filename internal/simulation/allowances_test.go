@@ -86,7 +86,8 @@ var (
 	shorterQueue = allow("shorter queue", "reference/consumer-groups.md",
 		"The broker sends a push or lite pull consumer back to the first new message, or to its first unfinished message")
 	awayForARun = allow("away between two restarts", "reference/consumer-groups.md",
-		"If no member of a group has pulled between two restarts or failovers, its push consumers continue at the group's offset.")
+		"If the broker restarts or fails over twice, and no member pulls in between, the group's push consumers continue at its "+
+			"committed offset.")
 	corruptCopy = allow("corrupt copy", "internals/storage-formats.md",
 		"the broker delivers that message again, and with it the later ones of its level since the last save.")
 )
