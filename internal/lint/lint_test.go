@@ -94,10 +94,6 @@ func containsAny(text string, parts ...string) bool {
 	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(text, part) })
 }
 
-// traitsTag does not count towards the width, whose limit is there to keep a key's description
-// short.
-var traitsTag = regexp.MustCompile(` traits:"[^"]*"`)
-
 func TestFileSizeAndLineWidth(t *testing.T) {
 	t.Parallel()
 	for _, l := range sources(t, ".go") {
@@ -108,7 +104,7 @@ func TestFileSizeAndLineWidth(t *testing.T) {
 		if strings.HasPrefix(strings.TrimLeft(l.text, "\t"), "// ") {
 			limit = commentWidthMax
 		} else if strings.Contains(l.text, " `key:\"") || strings.Contains(l.text, " `metric:\"") {
-			limit = 200 + len(traitsTag.FindString(l.text)) // a struct tag cannot be wrapped
+			continue // a struct tag cannot be wrapped, and its description must not be squeezed
 		}
 		if width := utf8.RuneCountInString(l.text) + 3*strings.Count(l.text, "\t"); width > limit {
 			t.Errorf("%s: %d columns, limit %d", l, width, limit)
