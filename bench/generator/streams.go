@@ -68,9 +68,9 @@ func optionsOfStream(o Options, s *workload.Stream) Options {
 	o.MaxInflight = min(max(o.MaxInflight, int(2*s.Rate*s.Shape.Peak())/s.Batch), inflightSumMax/8)
 	o.Connections = s.Producers
 	o.Batch = s.Batch
+	o.SizeMix = s.Bodies
 	o.Size = 0
 	for _, b := range s.Bodies {
-		o.SizeMix = append(o.SizeMix, workload.SizeShare(b))
 		o.Size = max(o.Size, b.Bytes)
 	}
 	o.Tags = s.Tags

@@ -17,7 +17,7 @@ const unlimitedRate = 10_000_000
 // all topics, as the clients of RocketMQ do.
 func (w *Workload) readOpenMessaging(root *yaml.Node) error {
 	s := Stream{Name: "openmessaging", Line: root.Line, Kind: Normal, Protocol: ProtocolPull, Batch: 1, IsEven: true}
-	body := Body{Weight: 1}
+	body := SizeShare{Weight: 1}
 	minutes, warmupMinutes := 0, 1
 	var rate, backlogGB int
 	var keyDistributor, payloadFile string
@@ -56,7 +56,7 @@ func (w *Workload) readOpenMessaging(root *yaml.Node) error {
 		}
 	}
 
-	s.Bodies = []Body{body}
+	s.Bodies = SizeMix{body}
 	s.HasKeys = cmp.Or(keyDistributor, "NO_KEY") != "NO_KEY"
 	if rate < unlimitedRate {
 		s.Rate = float64(rate)
@@ -71,12 +71,12 @@ func (w *Workload) readOpenMessaging(root *yaml.Node) error {
 
 // findPayload reads a payloadFile. The published files name it from the root of their repository,
 // which is one of the directories above the workload's file.
-func findPayload(path, workloadFile string, size int) (Body, error) {
+func findPayload(path, workloadFile string, size int) (SizeShare, error) {
 	found := path
 	above, _ := filepath.Abs(workloadFile)
 	for _, err := os.Stat(found); err != nil; _, err = os.Stat(found) {
 		if above == filepath.Dir(above) {
-			return Body{}, fmt.Errorf("%s is neither in this directory nor in a directory above the workload's file", path)
+			return SizeShare{}, fmt.Errorf("%s is neither in this directory nor in a directory above the workload's file", path)
 		}
 		above = filepath.Dir(above)
 		found = filepath.Join(above, path)

@@ -127,7 +127,7 @@ func (w *Workload) readStream(node *yaml.Node) error {
 		return err
 	}
 	if s.Bodies == nil {
-		s.Bodies = []Body{{Bytes: size, Weight: 1}}
+		s.Bodies = SizeMix{{Bytes: size, Weight: 1}}
 	}
 	// An ordered producer waits for each response, so a stream needs more of them.
 	s.Producers = cmp.Or(s.Producers, map[Kind]int{Ordered: 16}[s.Kind], 4)
@@ -175,7 +175,7 @@ func (s *Stream) readSizes(value *yaml.Node) error {
 		return fmt.Errorf("expected 1 to %d sizes in bytes with their weights, such as {128: 70, 1024: 30}", bodiesMax)
 	}
 	for pair := range slices.Chunk(value.Content, 2) {
-		var b Body
+		var b SizeShare
 		err := cmp.Or(integer(&b.Bytes, bodyBytesMin, bodyBytesMax)(pair[0]), integer(&b.Weight, 1, weightMax)(pair[1]))
 		if err != nil {
 			return errorAt(pair[0], "sizes: %v", err)

@@ -56,7 +56,7 @@ type Stream struct {
 	Shape     Shape   // nil without phases
 	Producers int
 	Batch     int
-	Bodies    []Body
+	Bodies    SizeMix
 	Tags      string
 	HasKeys   bool
 	Delay     time.Duration
@@ -67,13 +67,6 @@ type Stream struct {
 	// Backlog is the number of messages that are sent before the run. The last LaggingGroups groups
 	// begin with those messages.
 	Backlog, LaggingGroups int
-}
-
-// Body is one of the bodies of a stream, which sends each in proportion to its weight.
-type Body struct {
-	Bytes   int
-	Weight  int
-	Content []byte // nil lets the generator fill it
 }
 
 // Limits of a file.
@@ -124,12 +117,12 @@ func readFile(path string, bytesMax int) ([]byte, error) {
 }
 
 // readPayload returns the body that a file has.
-func readPayload(path string) (Body, error) {
+func readPayload(path string) (SizeShare, error) {
 	content, err := readFile(path, bodyBytesMax)
 	if err == nil && len(content) < bodyBytesMin {
 		err = fmt.Errorf("%s has %d bytes, but a body needs at least %d", path, len(content), bodyBytesMin)
 	}
-	return Body{Bytes: len(content), Weight: 1, Content: content}, err
+	return SizeShare{Bytes: len(content), Weight: 1, Content: content}, err
 }
 
 // The values of Stream.Protocol.

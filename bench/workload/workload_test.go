@@ -29,10 +29,10 @@ func TestFileGivesTheSameStreamsHoweverItIsSaved(t *testing.T) {
 	usual := Stream{Protocol: "pull", Topics: 1, Queues: 8, Producers: 4, Batch: 1, Groups: 1, Consumers: 4, LaggingGroups: 1}
 	orders, audit := usual, usual
 	orders.Name, orders.Line, orders.Kind, orders.Delay, orders.Rate = "orders", 3, Delayed, 3*time.Second, 1000
-	orders.Bodies = []Body{{Bytes: 128, Weight: 70}, {Bytes: 1024, Weight: 30}}
+	orders.Bodies = SizeMix{{Bytes: 128, Weight: 70}, {Bytes: 1024, Weight: 30}}
 	orders.Shape = Shape{{"rise", 2 * time.Second, 0, 4}, {"phase 2", time.Minute, 1, 1}}
 	audit.Name, audit.Line, audit.Kind, audit.Rate, audit.Groups, audit.Protocol = "audit", 8, Normal, 0.5, 0, "grpc"
-	audit.Bodies = []Body{{Bytes: 1024, Weight: 1}}
+	audit.Bodies = SizeMix{{Bytes: 1024, Weight: 1}}
 	audit.Shape = Shape{{"rise", 2 * time.Second, 1, 1}, {"phase 2", time.Minute, 1, 1}}
 	want := &Workload{Name: "shop", File: "w.yaml", Warmup: 2 * time.Second, Duration: 62 * time.Second, Streams: []Stream{orders, audit}}
 
@@ -111,7 +111,7 @@ producerRate: `
 	for text, rate := range map[string]float64{"50000": 50_000, "0": 0, "10000000": 0} {
 		want := &Workload{Name: "two topics", File: file, Warmup: time.Minute, Duration: 15 * time.Minute, Streams: []Stream{{
 			Name: "openmessaging", Line: 1, Kind: Normal, Protocol: "pull", Topics: 2, Queues: 16, Rate: rate, IsEven: true, Producers: 5,
-			Batch: 1, Bodies: []Body{{128, 1, payload}}, HasKeys: true, Groups: 2, Consumers: 3, Backlog: 1 << 22, LaggingGroups: 2}}}
+			Batch: 1, Bodies: SizeMix{{128, 1, payload}}, HasKeys: true, Groups: 2, Consumers: 3, Backlog: 1 << 22, LaggingGroups: 2}}}
 		got, err := Parse(file, []byte(content+text))
 		if diff := cmp.Diff(want, got); err != nil || diff != "" {
 			t.Errorf("producerRate %s: %v\n%s", text, err, diff)
