@@ -119,7 +119,7 @@ func drawsCommand(ctx context.Context, arguments []string) (err error) {
 	if err := d.control.start(ctx, &d.options, withGRPC); err != nil {
 		return fmt.Errorf("starting the control: %w", err)
 	}
-	defer d.stopSides()
+	defer stopAll(d.sides)
 	began := time.Now()
 	err = d.measureAll(ctx)
 	fmt.Fprintf(os.Stderr, "finished in %v; the samples are in %s\n\n",
@@ -129,12 +129,6 @@ func drawsCommand(ctx context.Context, arguments []string) (err error) {
 		err = d.report.publish(fmt.Sprintf("Seed %d, %d × %v, on %s.", d.seed, d.rounds, d.duration, sysio.Fingerprint(d.dir)))
 	}
 	return errors.Join(err, d.report.failure())
-}
-
-func (d *draws) stopSides() {
-	for _, s := range d.sides {
-		s.stop()
-	}
 }
 
 // runOrder puts the workloads with the same server together, so that its brokers start only once.
@@ -206,7 +200,7 @@ func (d *draws) measureDraw(ctx context.Context, number int, w workload) drawRes
 // warmUp starts the broker if necessary, and runs the workload without the limits of the volume.
 func (d *draws) warmUp(ctx context.Context, s *side, w workload) (err error) {
 	if d.store == nil || d.server != w.server {
-		d.stopSides()
+		stopAll(d.sides)
 		d.server = w.server
 		if d.store, err = d.openStore(ctx, w.server); err != nil {
 			return err

@@ -98,7 +98,7 @@ func durableSides(o *options) []*side {
 
 // run measures the rows and reports them. A row that fails does not stop the others.
 func (d *durableComparison) run(ctx context.Context, selected []*row) (failures error) {
-	defer d.stopAll()
+	defer stopAll(d.all)
 	rep := &durableReport{conditions: d.describeConditions()}
 	for _, s := range d.all {
 		if s.name != loneName {
@@ -108,7 +108,7 @@ func (d *durableComparison) run(ctx context.Context, selected []*row) (failures 
 	began := time.Now()
 	for i, r := range selected {
 		if i > 0 && r.durable.deployment != selected[i-1].durable.deployment {
-			d.stopAll()
+			stopAll(d.all)
 		}
 		medians, err := d.measureRow(ctx, r)
 		rep.results = append(rep.results, durableResult{r, medians})
@@ -135,12 +135,6 @@ func (d *durableComparison) describeConditions() string {
 		text += fmt.Sprintf("- \"Earlier\" is %s.\n", filepath.Base(d.earlier))
 	}
 	return text
-}
-
-func (d *durableComparison) stopAll() {
-	for _, s := range d.all {
-		s.stop()
-	}
 }
 
 // measureRow returns the medians by the names of the sides, or nil if the rounds did not finish.
@@ -213,23 +207,19 @@ func (s *side) stopStep() error {
 // startsEachRun reports whether each run of the row gets a new broker. A new Apache would be cold.
 func (r *row) startsEachRun(s *side) bool { return r.durable.isFromStart && !s.isApache() }
 
-// whileRunning resumes an Apache broker for the work, and suspends it afterwards. An idle Apache
-// wakes up a thousand times a second, which would disturb the other sides. Replicas and the brokers
-// of a Java application keep running, because their heartbeats would time out.
+// whileRunning resumes an Apache broker for the work, and suspends it afterwards. Replicas and the
+// brokers of a Java application keep running, because their heartbeats would time out.
 func (d *durableComparison) whileRunning(s *side, r *row, work func() error) error {
 	if !s.isApache() || r.durable.deployment == onThreeNodes {
 		return work()
 	}
-	if s.Broker != nil {
-		if err := syscall.Kill(s.pid, syscall.SIGCONT); err != nil {
-			return fmt.Errorf("resuming the broker: %w", err)
-		}
-		time.Sleep(resumeTime)
+	if err := s.resume(); err != nil {
+		return err
 	}
 	if err := work(); err != nil || r.isApplication() {
 		return err
 	}
-	return syscall.Kill(s.pid, syscall.SIGSTOP)
+	return s.suspend()
 }
 
 // prepareSide starts the broker unless it runs, and warms it up on a volume without limits.

@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -102,12 +101,7 @@ func readmeCommand(ctx context.Context, arguments []string) error {
 	}
 	sides := readmeSides(&o)
 	apaches := slices.DeleteFunc(slices.Clone(sides), func(s *side) bool { return !s.isApache() })
-	stopAll := func() {
-		for _, s := range sides {
-			s.stop()
-		}
-	}
-	defer stopAll()
+	defer stopAll(sides)
 	began := time.Now()
 	rep := newReadmeReport()
 	for _, r := range selected {
@@ -115,7 +109,7 @@ func readmeCommand(ctx context.Context, arguments []string) error {
 		for _, together := range sidesOfRow(r, sides) {
 			c := comparison{options: o, sides: together, suspendable: apaches}
 			if r == threeNodesRow || r == startRow {
-				stopAll()
+				stopAll(sides)
 				c.heap = replicaHeap
 			}
 			c.forRow(r).measureReadmeRow(ctx, r, rep)
@@ -281,19 +275,18 @@ func (c *comparison) measureStart(ctx context.Context, s *side) (m sample, err e
 	return m, err
 }
 
-// suspendOthers leaves the cores to one side, because an idle Apache broker takes a tenth of a
-// core. A broker keeps running while a Java application or its replicas expect its heartbeats.
+// suspendOthers leaves the cores to one side. A broker keeps running while a Java application or
+// its replicas expect its heartbeats. A signal fails only if the broker has exited, which the next
+// run on that broker reports.
 func (c *comparison) suspendOthers(active *side, r *row) {
 	for _, s := range c.suspendable {
 		isNeeded := s == active || (slices.Contains(c.sides, s) && (r.isApplication() || r.setup.isReplicated()))
 		switch {
 		case s.Broker == nil:
-		case !isNeeded:
-			s.isSuspended = syscall.Kill(s.pid, syscall.SIGSTOP) == nil
-		case s.isSuspended:
-			s.isSuspended = false
-			_ = syscall.Kill(s.pid, syscall.SIGCONT) // the run reports a broker that has exited
-			time.Sleep(resumeTime)
+		case isNeeded:
+			_ = s.resume()
+		default:
+			_ = s.suspend()
 		}
 	}
 }

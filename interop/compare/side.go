@@ -41,7 +41,7 @@ type side struct {
 	needsGRPC       bool              // Apache runs inside its proxy in every setup
 
 	interop.Broker      // nil while stopped
-	isSuspended    bool // see suspendOthers
+	isSuspended    bool // see suspend
 	setup          setup
 	warmed         map[string]bool // the kinds of load that this process has had
 	dir            string
@@ -239,6 +239,32 @@ func (s *side) startApache(ctx context.Context, heap string) error {
 	})
 }
 
+// suspend stops the broker's process until resume. An idle Apache broker takes a tenth of a core,
+// which would disturb the side that is measured.
+func (s *side) suspend() error {
+	s.isSuspended = true
+	return syscall.Kill(s.pid, syscall.SIGSTOP)
+}
+
+// resume does nothing unless the broker is suspended.
+func (s *side) resume() error {
+	if !s.isSuspended {
+		return nil
+	}
+	s.isSuspended = false
+	if err := syscall.Kill(s.pid, syscall.SIGCONT); err != nil {
+		return fmt.Errorf("resuming the broker: %w", err)
+	}
+	time.Sleep(resumeTime)
+	return nil
+}
+
+func stopAll(sides []*side) {
+	for _, s := range sides {
+		s.stop()
+	}
+}
+
 // stop kills the broker, if it runs, and deletes its store.
 func (s *side) stop() {
 	if s.slave != nil {
@@ -251,6 +277,7 @@ func (s *side) stop() {
 		}
 	}
 	s.Broker = nil
+	s.isSuspended = false
 	s.undo()
 	s.volume = nil
 	_ = os.RemoveAll(s.dir)
